@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the agent programs that tests and demos run. npm fetches them; they run without Node.
+# Installs the coding agents that tests and demos run. npm fetches them; they run without Node.
 #   deploy/agents.sh [claude] [codex] [opencode] [--newest]
 # The pinned versions go to ~/.cache/stratavore/agents/bin, the newest to ~/.cache/stratavore/agents-newest/bin.
 set -euo pipefail

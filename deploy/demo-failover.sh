@@ -88,7 +88,7 @@ launched=$("$stratavore" runners --all -o json | grep -c '"id"')
 kill -9 "$(member node-1)" "$(member node-2)" "$(member node-3)" 2>/dev/null || true
 kill -0 "$child" || fail "the runner died with the nodes"
 tell "the runner goes on; the supervisor brings the nodes back"
-healthy() { "$stratavore" --timeout 2s cluster status 2>/dev/null | grep -q "stops nothing"; }
+healthy() { "$stratavore" --timeout 2s cluster status 2>/dev/null | grep -q "can tolerate"; }
 within 60 "all three nodes answer" healthy
 within 60 "the runner is shown running" is_state count running
 [ "$("$stratavore" runners --all -o json | grep -c '"id"')" = "$launched" ] || fail "a record is lost"

@@ -6,7 +6,7 @@ set -euo pipefail
 
 # Programs whose presence is enough, and the Debian package of each.
 build=(g++:g++ make:make ccache:ccache tzdata:tzdata)
-# Sessions need git; npm fetches the agent programs; unshare makes hosts that share no files.
+# Sessions need git; npm fetches the coding agents; unshare makes hosts that share no files.
 agents=(git:git npm:npm unshare:util-linux)
 # tmux, vim and top are what the attach tests run; runuser drops privileges; systemd-analyze checks the units,
 # systemd-nspawn boots a host.

@@ -1,15 +1,19 @@
-//! Creates a Unix account on this host for each person, so that their runners can run under it (`--isolation user`). The accounts'
-//! files are under `agent.accounts_dir`:
+//! Creates a Unix account on this host for each *person* (a user of the cluster), so that the person's runners can run under it
+//! (`--isolation user`). A *runner* is a command that the cluster runs, such as a coding agent. A *session* is one conversation
+//! of a coding agent, with its files.
+//!
+//! The host agent (this daemon) keeps the accounts in the directory `agent.accounts_dir`, shown here as ACCOUNTS:
 //!
 //! ```text
-//! ACCOUNTS/uids/UID                  a symlink to CLUSTER/PERSON that reserves the uid; shared by all agents of a machine
-//!          HOST/PERSON/              owned by root, and open to that person's group only
-//!                      home/         owned by the account
-//!                      sessions/ID/  owned by the account; see `sessions::session_dir`
-//!                      stays/ID/     owned by root: the agent's messages to a runner that waits for its session's files
+//! ACCOUNTS/uids/UID                     a symlink that reserves the uid; its target is the text CLUSTER_ID/PERSON
+//!          HOST_ID/PERSON/              owned by root, and open to that person's group only
+//!                         home/         owned by the account
+//!                         sessions/ID/  owned by the account; see `sessions::session_dir`
+//!                         stays/ID/     owned by root; holds files for each start ("stay") of session ID
 //! ```
 //!
-//! The agent never opens a path under an account's files: `sessions::worker` does that as the account.
+//! If several host agents run on one machine, they share `uids/`. The host agent never opens a path inside a directory that an
+//! account owns: the helper process in `sessions::worker` does that, running as the account.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -27,24 +31,24 @@ use stratavore_proto::v1;
 use crate::config::{AgentSection, Isolation};
 use crate::failure::{Code, Failure};
 use crate::membership::Membership;
-use crate::sessions::entrypoint::OWN_PROGRAM;
+use crate::sessions::entrypoint::CURRENT_EXE;
 
-/// Lower uids belong to system users.
+/// The lowest uid that an account can have. Lower uids belong to system users.
 const UID_MIN: u32 = 1000;
-/// The directory in which systemd's name service looks for users that are not in `/etc/passwd`. Some programs, such as ssh, refuse to
-/// run under a uid without a name.
-const USER_RECORDS: &str = "/run/userdb";
+/// The directory in which systemd's name service looks for users that are not in `/etc/passwd`. Accounts are registered there
+/// because some programs, such as ssh, refuse to run under a uid without a name.
+const USER_RECORDS_DIR: &str = "/run/userdb";
 
-/// Provides the accounts of one host.
+/// Creates and looks up the Unix accounts of this host.
 #[derive(Debug, Clone)]
 pub(crate) struct Accounts {
     config: AgentSection,
     cluster_id: String,
     host_id: String,
-    /// The agent's data directory.
+    /// The host agent's data directory.
     data_dir: PathBuf,
-    /// Why this agent cannot use accounts, if it cannot.
-    unavailable: Option<String>,
+    /// Why this host agent cannot use accounts, or `None` if it can.
+    unavailable_reason: Option<String>,
 }
 
 /// One person's account. Its gid equals its uid.
@@ -53,79 +57,92 @@ pub(crate) struct Account {
     /// The person's name in the cluster, in the form `user/NAME`.
     pub(crate) person: String,
     pub(crate) uid: u32,
-    /// `ACCOUNTS/HOST/PERSON`.
+    /// `ACCOUNTS/HOST_ID/PERSON`.
     dir: PathBuf,
 }
 
 impl Accounts {
-    /// Checks the configuration, and fails if it asks for accounts that this agent cannot provide. Creates nothing yet.
-    pub(crate) fn new(config: &AgentSection, membership: &Membership, data: &Path) -> Result<Self, Failure> {
-        let invalid = |cause: String, next: &str| {
-            Failure::new(Code::Usage, "runners cannot get accounts of their own", cause, next)
+    /// Checks the configuration, and fails if it asks for accounts that this host agent cannot provide. Creates nothing yet.
+    /// `membership` holds the ids that this host received when it joined the cluster.
+    pub(crate) fn new(
+        config: &AgentSection,
+        membership: &Membership,
+        data_dir: &Path,
+    ) -> Result<Self, Failure> {
+        let config_error = |cause: String, advice: &str| {
+            Failure::new(Code::Usage, "runners cannot get accounts of their own", cause, advice)
         };
         let AgentSection { uid_min, uid_max, .. } = *config;
         if uid_min < UID_MIN || uid_max < uid_min || uid_max == u32::MAX {
-            let next = format!("set agent.uid_min and agent.uid_max to unused ids from {UID_MIN} up");
-            return Err(invalid(format!("{uid_min} to {uid_max} is not a valid range of uids"), &next));
+            let advice = format!("set agent.uid_min and agent.uid_max to unused ids from {UID_MIN} up");
+            return Err(config_error(
+                format!("{uid_min} to {uid_max} is not a valid range of uids"),
+                &advice,
+            ));
         }
-        if !config.accounts_dir.is_absolute() || config.accounts_dir.starts_with(data) {
-            let cause = format!("their accounts could not reach {}", config.accounts_dir.display());
-            return Err(invalid(
+        if !config.accounts_dir.is_absolute() || config.accounts_dir.starts_with(data_dir) {
+            let cause = format!("the accounts would not be able to access {}", config.accounts_dir.display());
+            return Err(config_error(
                 cause,
                 "set agent.accounts_dir to an absolute path outside of the data directory",
             ));
         }
         match why_unavailable(uid_min, uid_max) {
-            Some(unavailable) if config.isolation == Isolation::User => {
-                Err(invalid(unavailable, "change that, or set agent.isolation to process"))
+            Some(unavailable_reason) if config.isolation == Isolation::User => {
+                Err(config_error(unavailable_reason, "fix that cause, or set agent.isolation to process"))
             }
-            unavailable => Ok(Self {
+            unavailable_reason => Ok(Self {
                 config: config.clone(),
                 cluster_id: membership.cluster_id.clone(),
                 host_id: membership.host_id.clone(),
-                data_dir: data.into(),
-                unavailable,
+                data_dir: data_dir.into(),
+                unavailable_reason,
             }),
         }
     }
 
-    /// The host features that tell the scheduler and `stratavore doctor` whether accounts are available, and whether they are
-    /// mandatory.
-    pub(crate) fn features(&self) -> Vec<String> {
-        let isolates_unasked = self.isolates(false);
-        let all = [("isolation:user", self.unavailable.is_none()), ("isolation:always", isolates_unasked)];
-        all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.into()).collect()
+    /// The feature names that this host reports to the cluster. They tell the scheduler and `stratavore doctor` whether accounts
+    /// are available (`isolation:user`), and whether every runner gets one (`isolation:always`).
+    pub(crate) fn host_features(&self) -> Vec<String> {
+        let is_requested = false;
+        let always_isolates = self.should_isolate(is_requested);
+        let features =
+            [("isolation:user", self.unavailable_reason.is_none()), ("isolation:always", always_isolates)];
+        features.into_iter().filter(|(_, applies)| *applies).map(|(name, _)| name.into()).collect()
     }
 
-    /// Whether a runner gets an account here, given whether it asked for one.
-    pub(crate) fn isolates(&self, asked: bool) -> bool {
-        asked || self.config.isolation == Isolation::User
+    /// Whether a runner must run under its person's account. `is_requested` says whether the runner was launched with
+    /// `--isolation user`.
+    pub(crate) fn should_isolate(&self, is_requested: bool) -> bool {
+        is_requested || self.config.isolation == Isolation::User
     }
 
-    /// Returns a person's account, creating any missing parts of it. Blocks.
+    /// Returns a person's account, creating any missing parts of it. This does blocking I/O.
     pub(crate) fn ensure_account(&self, person: &str) -> io::Result<Account> {
-        if let Some(unavailable) = &self.unavailable {
-            return Err(io::Error::other(unavailable.clone()));
+        if let Some(unavailable_reason) = &self.unavailable_reason {
+            return Err(io::Error::other(unavailable_reason.clone()));
         }
-        let name = short_name(person)
-            .ok_or_else(|| io::Error::other("the nodes do not say whose runner it is; update them"))?;
-        // The data directory may have been created before this host joined, with access for everyone.
+        let name = short_name(person).ok_or_else(|| {
+            io::Error::other("the cluster's nodes did not say who launched the runner; upgrade the nodes")
+        })?;
+        // Deny the accounts access to the host agent's data directory. That directory might have been created with access for
+        // everyone, before this host joined the cluster.
         fs::set_permissions(&self.data_dir, Permissions::from_mode(0o700))?;
-        let root = &self.config.accounts_dir;
-        let (uids, host) = (root.join("uids"), root.join(&self.host_id));
-        if !root.exists() {
-            fs::create_dir_all(root)?;
-            create_owned_dir(root, (0, 0), 0o755)?;
+        let accounts_dir = &self.config.accounts_dir;
+        let (uids_dir, host_dir) = (accounts_dir.join("uids"), accounts_dir.join(&self.host_id));
+        if !accounts_dir.exists() {
+            fs::create_dir_all(accounts_dir)?;
+            create_owned_dir(accounts_dir, (0, 0), 0o755)?;
         }
-        check_reachable(&root.canonicalize()?)?;
-        [&uids, &host].into_iter().try_for_each(|dir| create_owned_dir(dir, (0, 0), 0o755))?;
-        let dir = host.join(name);
-        // An existing account keeps its uid, even if the configured range has changed. Root owns the directory, so its group
-        // tells the uid.
-        let uid = match dir.metadata().map(|found| found.gid()) {
+        check_path_permissions(&accounts_dir.canonicalize()?)?;
+        [&uids_dir, &host_dir].into_iter().try_for_each(|dir| create_owned_dir(dir, (0, 0), 0o755))?;
+        let dir = host_dir.join(name);
+        // An existing account keeps its uid, even if the configured range has changed. Root owns `dir`, so its owner does not
+        // identify the account. Its group does, because an account's gid equals its uid.
+        let uid = match dir.metadata().map(|metadata| metadata.gid()) {
             Ok(uid @ UID_MIN..) => uid,
             _ => reserve_uid(
-                &uids,
+                &uids_dir,
                 &format!("{}/{name}", self.cluster_id),
                 self.config.uid_min,
                 self.config.uid_max,
@@ -137,7 +154,7 @@ impl Accounts {
         create_owned_dir(&account.dir.join("sessions"), (uid, uid), 0o700)?;
         create_owned_dir(&account.home(), (uid, uid), 0o700)?;
         // A failure is ignored: most programs work without a user name.
-        account.register().ok();
+        account.register_name().ok();
         Ok(account)
     }
 }
@@ -152,25 +169,27 @@ impl Account {
         self.dir.join("home")
     }
 
-    /// The account's own directory for a session.
-    pub(crate) fn session(&self, session: &str) -> PathBuf {
+    /// The directory for a session's files. The account owns it.
+    pub(crate) fn session_dir(&self, session: &str) -> PathBuf {
         self.dir.join("sessions").join(session)
     }
 
-    /// The directory in which the agent leaves messages for a session's runners. The account can only read it.
-    pub(crate) fn messages_dir(&self, session: &str) -> PathBuf {
+    /// The directory `stays/ID`, in which the host agent publishes files for a session's runners, such as the settings for each
+    /// start of the session. Despite the function's name, it holds no chat messages. The account can only read the directory.
+    pub(crate) fn published_files_dir(&self, session: &str) -> PathBuf {
         self.dir.join("stays").join(session)
     }
 
-    /// The variables that replace the agent's own in an environment.
-    pub(crate) fn variables(&self) -> [v1::EnvVar; 3] {
+    /// The environment variables that identify the account. A process that runs under the account gets these instead of the host
+    /// agent's values.
+    pub(crate) fn env_vars(&self) -> [v1::EnvVar; 3] {
         [("HOME", self.home().to_string_lossy().into()), ("USER", self.name()), ("LOGNAME", self.name())]
             .map(|(name, value)| v1::EnvVar { name: name.into(), value })
     }
 
-    /// Gives the uid a name until the next boot. It has no password, so login is impossible.
-    fn register(&self) -> io::Result<()> {
-        let (dir, name, uid) = (Path::new(USER_RECORDS), self.name(), self.uid);
+    /// Gives the uid a user name until the next boot. The user has no password, so nobody can log in as that user.
+    fn register_name(&self) -> io::Result<()> {
+        let (dir, name, uid) = (Path::new(USER_RECORDS_DIR), self.name(), self.uid);
         if !dir.exists() {
             create_owned_dir(dir, (0, 0), 0o755)?;
         }
@@ -178,7 +197,7 @@ impl Account {
         for (kind, record) in [("user", user), ("group", json!({"groupName": name, "gid": uid}))] {
             let record = record.to_string();
             for path in [&name, &uid.to_string()].map(|key| dir.join(format!("{key}.{kind}"))) {
-                if !fs::read(&path).is_ok_and(|there| there == record.as_bytes()) {
+                if !fs::read(&path).is_ok_and(|content| content == record.as_bytes()) {
                     fs::write(&path, &record)?;
                     fs::set_permissions(path, Permissions::from_mode(0o644))?;
                 }
@@ -188,7 +207,7 @@ impl Account {
     }
 }
 
-/// The name in `user/NAME`, if it is safe in a path.
+/// Extracts NAME from `user/NAME`. Returns `None` if NAME is not safe to use in a path.
 fn short_name(person: &str) -> Option<&str> {
     let is_plain = |name: &&str| {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -196,7 +215,7 @@ fn short_name(person: &str) -> Option<&str> {
     person.strip_prefix("user/").filter(is_plain)
 }
 
-/// Why this agent cannot run anything under another user, or `None` if it can.
+/// Why this host agent cannot run anything under another user, or `None` if it can.
 fn why_unavailable(uid_min: u32, uid_max: u32) -> Option<String> {
     let needed = CapabilitySet::SETUID
         | CapabilitySet::SETGID
@@ -204,59 +223,61 @@ fn why_unavailable(uid_min: u32, uid_max: u32) -> Option<String> {
         | CapabilitySet::FOWNER
         | CapabilitySet::KILL
         | CapabilitySet::DAC_OVERRIDE;
-    // Each line of such a map is `FIRST-ID-INSIDE FIRST-ID-OUTSIDE COUNT`. One line must cover the whole range.
-    let is_mapped = |map: &str| {
+    // Whether a user namespace's `uid_map` or `gid_map` file has a line that covers the whole range from `uid_min` to `uid_max`.
+    // Each line is `FIRST-ID-INSIDE FIRST-ID-OUTSIDE COUNT`.
+    let covers_range = |map_path: &str| {
         // A kernel without user namespaces has no such file.
-        let Ok(text) = fs::read_to_string(map) else { return true };
+        let Ok(text) = fs::read_to_string(map_path) else { return true };
         text.lines().any(|line| {
             let numbers: Vec<u64> = line.split_whitespace().filter_map(|number| number.parse().ok()).collect();
             matches!(numbers[..], [first, _, count] if first <= uid_min.into() && u64::from(uid_max) < first + count)
         })
     };
     if !rustix::process::geteuid().is_root()
-        || !thread::capabilities(None).is_ok_and(|has| has.effective.contains(needed))
+        || !thread::capabilities(None).is_ok_and(|capabilities| capabilities.effective.contains(needed))
     {
-        Some("the agent does not have root's rights".into())
-    } else if !["/proc/self/uid_map", "/proc/self/gid_map"].into_iter().all(is_mapped) {
+        Some("the host agent does not have root's rights".into())
+    } else if !["/proc/self/uid_map", "/proc/self/gid_map"].into_iter().all(covers_range) {
         Some(format!(
-            "the agent's user namespace lacks agent.uid_min to agent.uid_max ({uid_min} to {uid_max})"
+            "the host agent's user namespace lacks the ids agent.uid_min to agent.uid_max ({uid_min} to {uid_max})"
         ))
-    } else if fs::metadata(OWN_PROGRAM).is_ok_and(|program| program.mode() & 0o001 == 0) {
-        Some("other users may not execute stratavore-agent".into())
+    } else if fs::metadata(CURRENT_EXE).is_ok_and(|program| program.mode() & 0o001 == 0) {
+        Some("other users are not allowed to execute stratavore-agent".into())
     } else {
         None
     }
 }
 
-/// Checks that every user can reach the directory `root`, and that only the superuser can change the path to it.
-/// Anyone else who could change it could redirect the agent's writes.
-fn check_reachable(root: &Path) -> io::Result<()> {
-    for dir in root.ancestors() {
-        let found = dir.metadata()?;
-        // Others may write to an ancestor of `root` only if it is sticky, as `/tmp` is.
-        let others_write = found.mode() & 0o022 != 0 && (dir == root || found.mode() & 0o1000 == 0);
-        if found.uid() != 0 || others_write || found.mode() & 0o001 == 0 {
+/// Checks that every user can reach `accounts_dir`, and that only root can write to it or replace a directory above it. Any other
+/// user with that right could redirect the host agent's writes.
+fn check_path_permissions(accounts_dir: &Path) -> io::Result<()> {
+    for dir in accounts_dir.ancestors() {
+        let metadata = dir.metadata()?;
+        // Other users are allowed to write to a directory above `accounts_dir` only if it has the sticky bit, as `/tmp` does.
+        let others_can_write =
+            metadata.mode() & 0o022 != 0 && (dir == accounts_dir || metadata.mode() & 0o1000 == 0);
+        if metadata.uid() != 0 || others_can_write || metadata.mode() & 0o001 == 0 {
             let dir = dir.display();
             return Err(io::Error::other(format!(
-                "{dir} must be open to every user and writable by root only; or choose another agent.accounts_dir"
+                "{dir} must be open to every user and writable by root only; fix that, or choose another agent.accounts_dir"
             )));
         }
     }
     Ok(())
 }
 
-/// Reserves a uid for `who`, or finds the one reserved earlier. The search starts at a hash of the name, so that a person has the same
-/// uid on all hosts unless two names collide.
-fn reserve_uid(uids: &Path, who: &str, min: u32, max: u32) -> io::Result<u32> {
-    let fnv =
-        who.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    let first = min + fnv % (max - min + 1);
+/// Reserves a uid for `owner` (`CLUSTER_ID/PERSON`), or finds the uid that was reserved earlier. The search starts at a hash of
+/// `owner`, so that a person has the same uid on all hosts unless two hashes collide.
+fn reserve_uid(uids_dir: &Path, owner: &str, min: u32, max: u32) -> io::Result<u32> {
+    let fnv_hash =
+        owner.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let first = min + fnv_hash % (max - min + 1);
     for uid in (first..=max).chain(min..first) {
-        let link = uids.join(uid.to_string());
-        match symlink(who, &link) {
+        let link = uids_dir.join(uid.to_string());
+        match symlink(owner, &link) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ if fs::read_link(link)? == Path::new(who) => {
-                return fs::File::open(uids)?.sync_all().map(|()| uid);
+            _ if fs::read_link(link)? == Path::new(owner) => {
+                return fs::File::open(uids_dir)?.sync_all().map(|()| uid);
             }
             _ => {}
         }
@@ -273,13 +294,13 @@ pub(crate) fn create_owned_dir(dir: &Path, (user, group): (u32, u32), mode: u32)
     fs::set_permissions(dir, Permissions::from_mode(mode))
 }
 
-/// Makes the account the owner of a terminal or of pipes, so that its programs can open `/dev/stdout` and the like.
-pub(crate) fn chown_stdio(ends: &[BorrowedFd<'_>], uid: u32) -> rustix::io::Result<()> {
-    ends.iter().try_for_each(|end| rustix::fs::fchown(end, Some(Uid::from_raw(uid)), None))
+/// Makes `uid` the owner of a terminal or of pipes, so that its programs can open `/dev/stdout` and the like.
+pub(crate) fn chown_stdio(fds: &[BorrowedFd<'_>], uid: u32) -> rustix::io::Result<()> {
+    fds.iter().try_for_each(|fd| rustix::fs::fchown(fd, Some(Uid::from_raw(uid)), None))
 }
 
-/// Switches this process to the user permanently. The process must be single-threaded. This allocates nothing, so it may be called
-/// between fork and exec.
+/// Switches this process to the user `uid` permanently. The process must be single-threaded. This function does not allocate, so
+/// it is safe to call between fork and exec.
 pub(crate) fn switch_user(uid: u32) -> rustix::io::Result<()> {
     let (user, group) = (Uid::from_raw(uid), Gid::from_raw(uid));
     thread::set_thread_groups(&[])?;
@@ -300,13 +321,17 @@ mod tests {
 
     #[test]
     fn each_person_keeps_their_own_uid_until_the_range_is_used_up() {
-        let uids = tempfile::tempdir().unwrap();
-        let reserve_uid = |who| reserve_uid(uids.path(), who, 5000, 5002);
-        let mut numbers = ["c/ann", "c/bob", "d/ann"].map(|who| reserve_uid(who).unwrap());
-        assert_eq!(reserve_uid("c/bob").unwrap(), numbers[1]);
-        numbers.sort_unstable();
-        assert_eq!(numbers, [5000, 5001, 5002]);
-        assert!(reserve_uid("c/cat").unwrap_err().to_string().contains("uid_max"));
+        let uids_dir = tempfile::tempdir().unwrap();
+        let reserve = |owner| reserve_uid(uids_dir.path(), owner, 5000, 5002);
+        let mut reserved_uids = ["c/ann", "c/bob", "d/ann"].map(|owner| reserve(owner).unwrap());
+        assert_eq!(reserve("c/bob").unwrap(), reserved_uids[1]);
+        reserved_uids.sort_unstable();
+        assert_eq!(reserved_uids, [5000, 5001, 5002]);
+        assert!(reserve("c/cat").unwrap_err().to_string().contains("uid_max"));
+    }
+
+    #[test]
+    fn short_name_accepts_only_user_names_that_are_safe_in_a_path() {
         assert_eq!(["user/ann", "user/../x", "system", ""].map(short_name), [Some("ann"), None, None, None]);
     }
 }

@@ -1,13 +1,15 @@
-//! *Adopts* runners: reads the state of each from its directory and connects to its shim, at agent startup and whenever a shim stops
-//! responding. A *shim* is the process that owns one runner's terminal and outlives the agent. An *epoch* is one start of a runner, and
-//! each epoch has its own directory.
+//! Lets the host agent (the daemon on each host) *adopt* runners: it reads each runner's state from disk and connects to its
+//! shim. This happens when the agent starts, and whenever a shim stops responding.
+//!
+//! A *runner* is a command that the cluster runs. A *shim* is the process that owns one runner's terminal and outlives the agent.
+//! An *epoch* is one start of a runner. Each epoch has its own directory, and is identified by a `RunnerKey`.
 
 use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt;
 use stratavore_proto::v1;
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tracing::{info, warn};
 
 use crate::data_dir::DataDir;
@@ -18,12 +20,14 @@ use crate::runner::{Adoption, Client, Launcher};
 use crate::supervisor::Inventory;
 use crate::watermarks::Watermarks;
 
-/// How many directories are checked concurrently. Each may wait for an unresponsive shim, and a thousand must not take minutes.
+/// How many directories are checked concurrently. A check might have to wait for an unresponsive shim, so checking a thousand
+/// directories one by one could take minutes.
 const ADOPTIONS_MAX: usize = 32;
 
 /// The state found in one directory.
-pub(crate) enum Found {
-    /// The runner is running. This holds the connection to its shim, and the latest report.
+pub(crate) enum DirectoryState {
+    /// The runner is running. This holds the connection to its shim, and the latest report on the runner's state (an
+    /// `Observation`).
     Live(Client, v1::Observation),
     /// The runner is running, but its shim is currently unreachable. The text says why.
     Unresponsive(v1::Observation, String),
@@ -32,47 +36,58 @@ pub(crate) enum Found {
     NotStarted,
 }
 
-/// Reads one directory. If its shim has died, this kills the runner's remaining processes.
-pub(crate) async fn inspect(launcher: &Launcher, dir: &DataDir, key: &RunnerKey) -> Result<Found, String> {
+/// Determines the state of one epoch from its directory. If the epoch's shim has died, this kills the runner's remaining
+/// processes.
+pub(crate) async fn inspect(
+    launcher: &Launcher,
+    dir: &DataDir,
+    key: &RunnerKey,
+) -> Result<DirectoryState, String> {
+    // A runner that ended without ever starting has no shim, so the agent itself has recorded its end.
     if let Some(report) = read_unstarted_exit(dir, key) {
-        return Ok(Found::Ended(report));
+        return Ok(DirectoryState::Ended(report));
     }
-    match launcher.adopt(&dir.runner(key)).await {
+    match launcher.adopt(&dir.epoch_dir(key)).await {
         Ok(Adoption::Live(client)) => {
             let report = client.observation();
-            Ok(Found::Live(client, report))
+            Ok(DirectoryState::Live(client, report))
         }
-        Ok(Adoption::Unresponsive { observation, cause }) => Ok(Found::Unresponsive(observation, cause)),
-        Ok(Adoption::Exited(report) | Adoption::ShimLost(report)) => Ok(Found::Ended(report)),
-        Ok(Adoption::Empty) => Ok(Found::NotStarted),
-        Err(error) => Err(chain(&error)),
+        Ok(Adoption::Unresponsive { observation, cause }) => {
+            Ok(DirectoryState::Unresponsive(observation, cause))
+        }
+        Ok(Adoption::Exited(report) | Adoption::ShimLost(report)) => Ok(DirectoryState::Ended(report)),
+        Ok(Adoption::Empty) => Ok(DirectoryState::NotStarted),
+        Err(error) => Err(format_error_chain(&error)),
     }
 }
 
 /// What [`adopt_all`] found.
 pub(crate) struct Adopted {
+    /// The epochs that were found, grouped by their state.
     pub(crate) inventory: Inventory,
     /// The directories to check again: their state is unknown, or their shim is unreachable.
     pub(crate) unresolved: Vec<RunnerKey>,
 }
 
-/// Adopts everything under `runners/`, many at a time. The connections to running shims go into the registry. `seen` holds the
-/// Raft index that the previous agent process had synced to disk.
+/// Adopts everything under `runners/`, many directories at a time. The connections to running shims go into `registry`.
 ///
 /// # Errors
 /// When `runners/` cannot be listed. A runner directory that cannot be read is returned in `unresolved` instead.
 pub(crate) async fn adopt_all(
     launcher: &Launcher,
     registry: &Arc<Registry>,
-    seen: Watermarks,
+    watermarks: Watermarks,
 ) -> io::Result<Adopted> {
-    // A running shim may have lost the file that identifies it. Write that again first.
-    launcher.recover_stray_shims(&registry.dir().runners());
-    let mut inventory = Inventory { seen: seen.index, ..Inventory::default() };
+    // A shim's directory has a file that identifies the shim's process. A running shim without that file is *stray*. Recreate
+    // the missing files first, so that those shims are adopted too.
+    launcher.recover_stray_shims(&registry.data_dir().runners());
+    // Each request to start a runner has a position in the Raft log. `seen` tells this agent process up to which position the
+    // previous process had seen and applied those requests. The previous process saved that position in `watermarks`.
+    let mut inventory = Inventory { seen: watermarks.applied_position, ..Inventory::default() };
     let mut unacknowledged = Vec::new();
-    for key in keys(registry.dir())? {
+    for key in list_epochs(registry.data_dir())? {
         // An epoch is settled once the cluster has acknowledged its end.
-        let acknowledged_marker = registry.dir().acknowledged(&key);
+        let acknowledged_marker = registry.data_dir().acknowledged_marker(&key);
         if acknowledged_marker.exists() {
             inventory.settled.push(key);
         } else {
@@ -81,45 +96,53 @@ pub(crate) async fn adopt_all(
     }
     let mut inspections = futures::stream::iter(unacknowledged)
         .map(|key| async move {
-            let found = inspect(launcher, registry.dir(), &key).await;
+            let found = inspect(launcher, registry.data_dir(), &key).await;
             (key, found)
         })
         .buffer_unordered(ADOPTIONS_MAX);
     let (mut live, mut unresponsive) = (0_usize, Vec::new());
     while let Some((key, found)) = inspections.next().await {
         match found {
-            Ok(Found::Live(client, report)) => {
+            Ok(DirectoryState::Live(client, report)) => {
                 live += 1;
-                inventory.observed.push(report);
+                inventory.reports.push(report);
                 registry.insert(key, client);
             }
-            Ok(Found::Unresponsive(report, _)) => {
+            Ok(DirectoryState::Unresponsive(report, _)) => {
                 live += 1;
-                inventory.observed.push(report);
+                inventory.reports.push(report);
                 unresponsive.push(key);
             }
-            Ok(Found::Ended(report)) => inventory.observed.push(report),
-            Ok(Found::NotStarted) => inventory.intended.push(key),
+            Ok(DirectoryState::Ended(report)) => inventory.reports.push(report),
+            Ok(DirectoryState::NotStarted) => inventory.not_started.push(key),
             Err(error) => {
                 warn!(runner = %key, error, "the state of a runner's directory cannot be determined yet");
                 inventory.undetermined.push(key);
             }
         }
     }
-    let ended = inventory.observed.len() - live;
-    info!(live, ended, settled = inventory.settled.len(), intended = inventory.intended.len(), "adopted");
+    let ended = inventory.reports.len() - live;
+    info!(
+        live,
+        ended,
+        settled = inventory.settled.len(),
+        intended = inventory.not_started.len(), // Their start was intended, but has not happened.
+        "adopted the runners"
+    );
     let unresolved = inventory.undetermined.iter().cloned().chain(unresponsive).collect();
     Ok(Adopted { inventory, unresolved })
 }
 
 /// The epochs that have a directory under `runners/`. Other entries are ignored with a warning.
-pub(crate) fn keys(dir: &DataDir) -> io::Result<Vec<RunnerKey>> {
+pub(crate) fn list_epochs(dir: &DataDir) -> io::Result<Vec<RunnerKey>> {
     let mut keys = Vec::new();
     for entry in std::fs::read_dir(dir.runners())? {
         let name = entry?.file_name();
         match name.to_string_lossy().parse::<RunnerKey>() {
             Ok(key) => keys.push(key),
-            Err(error) => warn!(%error, "ignored in {}", dir.runners().display()),
+            Err(error) => {
+                warn!(%error, "ignoring an entry of {} that is not a runner's directory", dir.runners().display())
+            }
         }
     }
     Ok(keys)

@@ -1,4 +1,5 @@
-//! The command line of `stratavore-agent`. The doc comments on commands and flags are its help text.
+//! The command line of `stratavore-agent`, the *host agent*: the daemon on each machine that runs commands for the cluster.
+//! The doc comments on commands and flags are the help text.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,32 +7,32 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use stratavore_settings::log::LogFormat;
 
-/// Supervises runners on one host of a Stratavore cluster.
+/// Supervises runners (the commands that a Stratavore cluster runs) on one host.
 #[derive(Debug, Parser)]
 #[command(name = "stratavore-agent", version, disable_help_subcommand = true)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Form of the log on stderr: human on a terminal, JSON otherwise
+    /// Format of the log on stderr; `auto` means human on a terminal, JSON otherwise
     #[arg(long, global = true, value_name = "auto|human|json")]
     pub(crate) log_format: Option<LogFormat>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make this host part of a cluster; then `run`
+    /// Add this host to a cluster; afterwards, run `stratavore-agent run`
     #[command(after_help = "Example:\n  \
         stratavore-agent join --data-dir ~/host --server node-1.example --token-file token")]
     Join(Join),
-    /// Connect and supervise until SIGTERM, which leaves every runner alive
+    /// Connect to the cluster and supervise runners; on SIGTERM, exit and leave them running
     #[command(after_help = "Example:\n  \
         stratavore-agent run --data-dir /var/lib/stratavore-agent")]
     Run(Run),
-    /// End the agent; with --runners also everything it runs, even when no node can be reached
+    /// Stop the host agent, and with --runners its runners too; works without the cluster
     #[command(after_help = "Example:\n  \
         stratavore-agent stop --data-dir /var/lib/stratavore-agent --runners")]
     Stop(Stop),
-    /// Point this host at a restored cluster that it cannot find by itself
+    /// Tell this host where its cluster is, if it cannot find it after the cluster was restored or changed addresses
     #[command(after_help = "Example:\n  \
         stratavore-agent trust --data-dir /var/lib/stratavore-agent --node node-1.example")]
     Trust(Trust),
@@ -46,19 +47,20 @@ pub(crate) struct Join {
     /// Where this host keeps its identity and its runners
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Join ports of nodes, by default 50054
+    /// Addresses at which the cluster's nodes (its servers) accept joins; the default port is 50054
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', required = true)]
     pub(crate) server: Vec<String>,
-    /// File with the token, `-` for stdin; else the variable STRATAVORE_TOKEN
+    /// File with the join token, or `-` for stdin; by default the token is read from STRATAVORE_TOKEN
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// This host joined after the backup that was restored: it keeps its id, its key and its runners
+    /// Rejoin a cluster that was restored from a backup older than this host's first join; the host keeps its id, private key and
+    /// runners
     #[arg(long)]
     pub(crate) again: bool,
     /// Name of the host in the cluster [default: the host's own name]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// Label that placement can ask for, may be given several times
+    /// Label by which a launch can select this host; can be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) labels: Vec<(String, String)>,
     /// How many runners this host can run at once
@@ -71,7 +73,7 @@ pub(crate) struct Run {
     /// The directory given to `join`
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Configuration file instead of the usual places
+    /// Configuration file to read instead of the default `stratavore.yaml`
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
@@ -84,10 +86,11 @@ pub(crate) struct Stop {
     /// Also stop every runner: interrupt, then SIGTERM, then SIGKILL
     #[arg(long)]
     pub(crate) runners: bool,
-    /// The machine is shutting down: runners that can move are restarted on other hosts
+    /// Report that the machine is shutting down, so that other hosts restart the runners that are allowed to move (those launched
+    /// with `--on-disconnect stop`)
     #[arg(long, requires = "runners")]
     pub(crate) shutdown: bool,
-    /// How long to wait for the end
+    /// How long to wait until everything has stopped
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
 }
@@ -97,7 +100,8 @@ pub(crate) struct Trust {
     /// The directory given to `join`
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Agent ports of nodes, by default 50052; the first with a certificate of the cluster's CA is trusted
+    /// Addresses at which nodes accept host agents (default port 50052); the host trusts the first node whose certificate was
+    /// issued by the cluster's certificate authority
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', required = true)]
     pub(crate) node: Vec<String>,
 }
@@ -112,7 +116,7 @@ const SLOTS_MAX: i64 = 5000;
 fn parse_label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("KEY=VALUE is expected".into()),
+        _ => Err("expected KEY=VALUE".into()),
     }
 }
 
@@ -122,12 +126,12 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_grammar_is_consistent() {
+    fn the_clap_definitions_are_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_join_line_parses() {
+    fn join_arguments_are_parsed_and_an_empty_label_key_is_refused() {
         let line = "stratavore-agent join --data-dir d --server a:1,b:2 --token-file - --label gpu=yes --label zone=";
         let Command::Join(join) = Arguments::parse_from(line.split(' ')).command else {
             panic!("not a join")

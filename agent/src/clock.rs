@@ -1,11 +1,11 @@
-//! The clocks that the agent reads.
+//! The clocks that the host agent (Stratavore's daemon on a host) reads.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// CLOCK_BOOTTIME in ns. It keeps counting during suspend and never jumps, so every lease is measured on it (rule P5 in
-/// docs/protocol.md).
+/// Returns `CLOCK_BOOTTIME` in nanoseconds. This clock keeps counting during suspend and never jumps, so leases are measured on
+/// it (rule P5 in docs/protocol.md). A lease is the time for which the cluster counts a host as present after their last contact.
 #[must_use]
 pub(crate) fn boottime_ns() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
@@ -13,21 +13,21 @@ pub(crate) fn boottime_ns() -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(u64::try_from(now.tv_nsec).unwrap_or(0))
 }
 
-/// CLOCK_BOOTTIME in ms, for grace periods that must keep running during suspend.
+/// Returns `CLOCK_BOOTTIME` in milliseconds, for timeouts that must keep running during suspend.
 #[must_use]
 pub(crate) fn boottime_ms() -> u64 {
     boottime_ns() / 1_000_000
 }
 
-/// How long to sleep until `at_ns` of [`boottime_ns`].
+/// Returns the time left until [`boottime_ns`] reaches `at_ns`, or zero if that moment has passed.
 #[must_use]
-pub(crate) fn until(at_ns: u64) -> Duration {
+pub(crate) fn time_until(at_ns: u64) -> Duration {
     Duration::from_nanos(at_ns.saturating_sub(boottime_ns()))
 }
 
-/// Wall-clock time in ms. No lease or deadline depends on it (rule P4).
+/// Returns the wall-clock time in milliseconds since the Unix epoch. No lease or deadline depends on it (rule P4).
 #[must_use]
 pub(crate) fn unix_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
 }

@@ -1,5 +1,6 @@
-//! The agent's control socket, through which `stratavore-agent stop` reaches a running agent. Only the user that runs the agent, and
-//! root, are served.
+//! The control socket of the host agent, the daemon that manages the cluster's runners (supervised commands) on one host.
+//! `stratavore-agent stop` uses the socket to reach a running agent. Requests are accepted only from root and from the Unix
+//! user that runs the agent.
 
 use std::io;
 use std::path::Path;
@@ -11,13 +12,14 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+// `shell` is the task that supervises the runners, not a Unix shell. An `Input` is a message to that task.
 use crate::shell::Input;
 use crate::shim::listeners::short_socket_path;
 use crate::supervisor::HaltCause;
 
-/// The socket's file name. It is bound both in the data directory and in the runtime socket directory. The first release looks for
-/// it in the latter.
-pub(crate) const SOCKET: &str = "agent.sock";
+/// The socket's file name. The agent binds one socket in its data directory, and a second one in its directory for runtime
+/// sockets, where the oldest release of Stratavore looks for it.
+pub(crate) const SOCKET_FILE_NAME: &str = "agent.sock";
 
 /// The longest request that is read; a valid one is a single word.
 const REQUEST_BYTES_MAX: u64 = 256;
@@ -31,26 +33,27 @@ pub(crate) enum Request {
     Exit,
     /// Stop every runner, then exit.
     StopRunners,
-    /// Stop every runner because the machine is shutting down, report the ends to the cluster, then exit.
+    /// Stop every runner because the machine is shutting down, tell the cluster that they have ended, then exit.
     Shutdown,
 }
 
-/// Serves requests until the process ends.
+/// The bound control sockets. After [`Self::spawn_tasks`], they are served until the process ends.
 #[derive(Debug)]
-pub(crate) struct Control {
+pub(crate) struct ControlServer {
     listeners: Vec<UnixListener>,
 }
 
-impl Control {
-    /// Binds a socket in each of `dirs`, replacing any that is there. The caller holds the data directory's lock, so such a socket is a
-    /// dead agent's.
+impl ControlServer {
+    /// Binds a socket in each of `dirs`, replacing any existing socket. The caller holds the data directory's lock, so an
+    /// existing socket can only be left over from an agent that has exited.
     ///
     /// # Errors
-    /// File system errors, if no socket can be bound.
+    /// Fails only if none of the sockets can be bound.
     pub(crate) fn bind(dirs: &[&Path]) -> io::Result<Self> {
         let bind = |dir: &Path| {
-            // A path that is too long for a socket is replaced by one through the open directory, which must therefore stay open.
-            let (path, _open_dir) = short_socket_path(&dir.join(SOCKET))?;
+            // If the path is too long for a socket address, it is shortened to `/proc/self/fd/N/NAME`. `_open_dir` keeps
+            // descriptor N open.
+            let (path, _open_dir) = short_socket_path(&dir.join(SOCKET_FILE_NAME))?;
             match std::fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
@@ -71,20 +74,20 @@ impl Control {
         }
     }
 
-    /// Starts a task for each socket. A request to exit cancels `exit`; the others go through `inputs` to the task that supervises
-    /// the runners.
-    pub(crate) fn run(self, inputs: &mpsc::Sender<Input>, exit: &CancellationToken) {
+    /// Starts a task for each socket. [`Request::Exit`] cancels `exit`. The other requests are sent through `inputs` to the
+    /// task that supervises the runners.
+    pub(crate) fn spawn_tasks(self, inputs: &mpsc::Sender<Input>, exit: &CancellationToken) {
         for listener in self.listeners {
-            tokio::spawn(accept(listener, inputs.clone(), exit.clone()));
+            tokio::spawn(accept_connections(listener, inputs.clone(), exit.clone()));
         }
     }
 }
 
-async fn accept(listener: UnixListener, inputs: mpsc::Sender<Input>, exit: CancellationToken) {
+async fn accept_connections(listener: UnixListener, inputs: mpsc::Sender<Input>, exit: CancellationToken) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                tokio::spawn(serve(stream, inputs.clone(), exit.clone()));
+                tokio::spawn(serve_connection(stream, inputs.clone(), exit.clone()));
             }
             Err(error) => {
                 warn!(%error, "the control socket cannot accept a connection");
@@ -94,14 +97,14 @@ async fn accept(listener: UnixListener, inputs: mpsc::Sender<Input>, exit: Cance
     }
 }
 
-/// Accepts one request, confirms it with the line `taken`, and then keeps the connection open. When the connection closes, the caller
-/// knows that the agent has exited.
-async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: CancellationToken) {
-    let allowed = stream
+/// Reads one request, acknowledges it with the line `taken`, and then keeps the connection open for as long as the process
+/// lives. When the connection closes, the client knows that the agent has exited.
+async fn serve_connection(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: CancellationToken) {
+    let is_allowed = stream
         .peer_cred()
         .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == rustix::process::geteuid().as_raw());
-    if !allowed {
-        return warn!("a request from another user is refused");
+    if !is_allowed {
+        return warn!("refused a control request from another Unix user");
     }
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
@@ -117,28 +120,29 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: Cancellati
         }
         Ok(Request::StopRunners) => {
             info!("told to stop every runner");
-            let _ended = inputs.send(Input::Halt(HaltCause::HostStopped)).await;
+            let _ignored = inputs.send(Input::Halt(HaltCause::HostStopped)).await;
         }
         Ok(Request::Shutdown) => {
             info!("the machine is shutting down; stopping every runner");
-            let _ended = inputs.send(Input::Halt(HaltCause::HostShutdown)).await;
+            let _ignored = inputs.send(Input::Halt(HaltCause::HostShutdown)).await;
         }
         Err(error) => {
-            let _gone = write.write_all(format!("{error}\n").as_bytes()).await;
+            let _ignored = write.write_all(format!("{error}\n").as_bytes()).await;
             return;
         }
     }
-    let _gone = write.write_all(b"taken\n").await;
+    let _ignored = write.write_all(b"taken\n").await;
     std::future::pending::<()>().await;
 }
 
-/// Sends `request` to the agent that listens in one of `dirs`, and waits until it has exited. Returns false when no agent listens.
+/// Sends `request` to the agent that listens in one of `dirs`, and waits until the agent has exited. Returns false if no agent
+/// is listening.
 ///
 /// # Errors
-/// Socket errors, and the agent's refusal.
+/// Fails on a socket error, or if the agent answers with an error message.
 pub(crate) async fn send_request(dirs: &[&Path], request: Request) -> io::Result<bool> {
     for dir in dirs {
-        let (path, _open_dir) = short_socket_path(&dir.join(SOCKET))?;
+        let (path, _open_dir) = short_socket_path(&dir.join(SOCKET_FILE_NAME))?;
         match UnixStream::connect(path).await {
             Ok(stream) => return send_and_wait(stream, request).await,
             Err(error)
@@ -149,6 +153,7 @@ pub(crate) async fn send_request(dirs: &[&Path], request: Request) -> io::Result
     Ok(false)
 }
 
+/// Sends `request` and waits until the connection closes. On success the result is always `true`, because an agent was listening.
 async fn send_and_wait(stream: UnixStream, request: Request) -> io::Result<bool> {
     let (read, mut write) = stream.into_split();
     let mut line = serde_json::to_vec(&request)?;
@@ -158,10 +163,11 @@ async fn send_and_wait(stream: UnixStream, request: Request) -> io::Result<bool>
     match lines.next_line().await? {
         Some(answer) if answer == "taken" => {}
         Some(answer) => return Err(io::Error::other(answer)),
-        // The agent exited before it could answer, or it refused this user. The caller tells which by waiting for the agent's lock.
+        // Either the agent exited before it could answer, or it refused this Unix user. The caller finds out which by waiting
+        // for the lock on the data directory, which the agent releases when it exits.
         None => return Ok(true),
     }
-    // Waits for the agent to exit, in whatever way.
-    let _gone = lines.next_line().await;
+    // The agent sends nothing more, so this returns when it exits. A read error means the same as the end of the stream.
+    let _ignored = lines.next_line().await;
     Ok(true)
 }

@@ -1,6 +1,8 @@
-//! The agent's data directory: the paths in it, and the lock that makes one agent its only owner. An *epoch* is one start of a runner,
-//! and a `RunnerKey` identifies it. Each epoch has a subdirectory, which is written by the runner's *shim*: the process that owns the
-//! runner's terminal and outlives the agent.
+//! The host agent's data directory: the paths in it, and the lock that keeps two agents from using it at once.
+//!
+//! A *runner* is a command that the cluster runs on this host. An *epoch* is one start of a runner, and is identified by a
+//! `RunnerKey`. Each epoch has a subdirectory, in which the runner's *shim* writes its files. The shim is the process that owns
+//! the runner's terminal, and it outlives the agent.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -11,10 +13,10 @@ use crate::epoch::RunnerKey;
 use crate::failure::{Code, Failure};
 use crate::lock;
 
-/// Name of lock files.
+/// The name of the lock file in each directory that can be locked.
 pub(crate) const LOCK: &str = "LOCK";
 
-/// Marks the directory of an epoch whose end the cluster has acknowledged.
+/// The name of the file that marks an epoch's directory once the cluster has acknowledged that the epoch has ended.
 const ACKNOWLEDGED: &str = "acknowledged";
 
 /// The paths in one agent's data directory. Cheap to clone.
@@ -49,7 +51,8 @@ impl DataDir {
         &self.root
     }
 
-    /// `agent.json`: written last by a join; while it is missing the host belongs to no cluster.
+    /// `agent.json`: the last file that is written when the host joins a cluster. While it is missing, the host belongs to no
+    /// cluster.
     #[must_use]
     pub(crate) fn agent_json(&self) -> PathBuf {
         self.root.join("agent.json")
@@ -61,72 +64,72 @@ impl DataDir {
         self.root.join("trust.json")
     }
 
-    /// `sockets`: a file that holds the path of this host's socket directory. `stratavore-agent stop` may run with other environment
-    /// variables than the agent, and could not derive the same path.
+    /// `sockets`: a file that holds the path of the directory with this host's Unix sockets. That path depends on environment
+    /// variables. `stratavore-agent stop` reads it from this file, because its environment might differ from the agent's.
     #[must_use]
-    pub(crate) fn sockets(&self) -> PathBuf {
+    pub(crate) fn socket_dir_path_file(&self) -> PathBuf {
         self.root.join("sockets")
     }
 
-    /// Keys and certificates.
+    /// `pki/`: cryptographic keys and certificates.
     #[must_use]
     pub(crate) fn pki(&self) -> PathBuf {
         self.root.join("pki")
     }
 
-    /// One directory per epoch: the source of truth for what runs here.
+    /// `runners/`: one directory per epoch. These directories are the authoritative record of what runs on this host.
     #[must_use]
     pub(crate) fn runners(&self) -> PathBuf {
         self.root.join("runners")
     }
 
-    /// One directory per session that has been here.
+    /// `sessions/`: one directory for each Claude Code or similar session that has run on this host.
     #[must_use]
     pub(crate) fn sessions(&self) -> PathBuf {
         self.root.join("sessions")
     }
 
-    /// Spare runner directories, created in advance and moved to `runners/` when needed.
+    /// `stock/`: a pool of spare directories for epochs, created in advance and moved to `runners/` when needed.
     #[must_use]
     pub(crate) fn dir_pool(&self) -> PathBuf {
         self.root.join("stock")
     }
 
-    /// Directory of one epoch.
+    /// The directory of one epoch.
     #[must_use]
-    pub(crate) fn runner(&self, key: &RunnerKey) -> PathBuf {
+    pub(crate) fn epoch_dir(&self, key: &RunnerKey) -> PathBuf {
         self.runners().join(key.to_string())
     }
 
-    /// The file that marks an epoch whose end the cluster has acknowledged.
+    /// The file that exists once the cluster has acknowledged that the epoch has ended.
     #[must_use]
-    pub(crate) fn acknowledged(&self, key: &RunnerKey) -> PathBuf {
-        self.runner(key).join(ACKNOWLEDGED)
+    pub(crate) fn acknowledged_marker(&self, key: &RunnerKey) -> PathBuf {
+        self.epoch_dir(key).join(ACKNOWLEDGED)
     }
 
-    /// Locks the data directory. A running agent holds this lock, and so do `join` and `stop` while they write.
+    /// Locks the data directory. A running agent holds this lock, and so do the subcommands `join` and `stop` while they write.
     ///
     /// # Errors
-    /// [`LockError::Held`] when another process has it.
+    /// [`LockError::Held`] when another process holds the lock.
     pub(crate) fn lock(&self) -> Result<Lock, LockError> {
         let path = self.root.join(LOCK);
         try_lock(&path)?.ok_or(LockError::Held { path })
     }
 }
 
-/// Locks this host's socket directory. This keeps an agent from running on a copy of the data directory, which the lock in
-/// that directory cannot do. Such an agent would consider the original's running shims dead.
+/// Locks this host's socket directory, so that no second agent can run on a copy of the data directory. A copy has a lock file of
+/// its own, but uses the same socket directory. The second agent would wrongly consider the first agent's shims dead.
 ///
 /// # Errors
-/// [`LockError::HostHeld`] when another process has it.
-pub(crate) fn lock_host(sockets: &Path) -> Result<Lock, LockError> {
-    let path = sockets.join(LOCK);
-    try_lock(&path)?.ok_or(LockError::HostHeld { path })
+/// [`LockError::SocketDirHeld`] when another process holds the lock.
+pub(crate) fn lock_socket_dir(socket_dir: &Path) -> Result<Lock, LockError> {
+    let path = socket_dir.join(LOCK);
+    try_lock(&path)?.ok_or(LockError::SocketDirHeld { path })
 }
 
 /// Locks the file at `path`. Returns `None` if another process holds the lock.
 fn try_lock(path: &Path) -> Result<Option<Lock>, LockError> {
-    let locked = lock::take(path).map_err(|source| LockError::Io { path: path.to_owned(), source })?;
+    let locked = lock::try_acquire(path).map_err(|source| LockError::Io { path: path.to_owned(), source })?;
     Ok(locked.map(|file| Lock { _file: file }))
 }
 
@@ -136,33 +139,34 @@ pub(crate) struct Lock {
     _file: File,
 }
 
-/// Why a data directory cannot be locked.
+/// Why the data directory or the socket directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LockError {
     #[error("an agent is already running on this data directory")]
     Held { path: PathBuf },
-    #[error("another agent of this same host runs on this machine")]
-    HostHeld { path: PathBuf },
+    #[error("another agent with the same host identity is already running on this machine")]
+    SocketDirHeld { path: PathBuf },
     #[error("cannot lock {}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 
 impl LockError {
-    /// The error with its exit code and advice, for the user.
-    pub(crate) fn failure(&self) -> Failure {
-        let held = |path: &Path| format!("{} is held by another process", path.display());
+    /// Converts the error to a report for the user, with an exit code and advice.
+    pub(crate) fn to_failure(&self) -> Failure {
+        let describe_held = |path: &Path| format!("{} is held by another process", path.display());
         match self {
             Self::Held { path } => {
-                let next = "stop it with `stratavore-agent stop --data-dir DIR`, or name another --data-dir";
-                Failure::new(Code::Conflict, self.to_string(), held(path), next)
+                let advice =
+                    "stop that agent with `stratavore-agent stop --data-dir DIR`, or use another --data-dir";
+                Failure::new(Code::Conflict, self.to_string(), describe_held(path), advice)
             }
-            Self::HostHeld { path } => {
-                let cause = format!("{}; this data directory is a copy of that agent's", held(path));
-                let next = "let this one join with a token of its own and an empty --data-dir";
-                Failure::new(Code::Conflict, self.to_string(), cause, next)
+            Self::SocketDirHeld { path } => {
+                let cause = format!("{}; this data directory is a copy of that agent's", describe_held(path));
+                let advice = "to add a second host, join with a new join token and an empty --data-dir";
+                Failure::new(Code::Conflict, self.to_string(), cause, advice)
             }
             Self::Io { .. } => {
-                Failure::of(Code::Generic, self, "check the permissions of the data directory")
+                Failure::from_error(Code::Generic, self, "check the permissions of the data directory")
             }
         }
     }
@@ -181,7 +185,7 @@ mod tests {
         assert!(matches!(dir.lock(), Err(LockError::Held { .. })));
         drop(held);
         dir.lock().unwrap();
-        let _host = lock_host(temp.path()).unwrap();
-        assert!(matches!(lock_host(temp.path()), Err(LockError::HostHeld { .. })));
+        let _socket_dir_lock = lock_socket_dir(temp.path()).unwrap();
+        assert!(matches!(lock_socket_dir(temp.path()), Err(LockError::SocketDirHeld { .. })));
     }
 }

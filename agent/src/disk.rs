@@ -1,5 +1,6 @@
-//! Watches the free space under the data directory. When it is low (*disk pressure*), the disk counts as full and no new runner starts.
-//! A *reserve* file occupies some space in advance. It is deleted when an essential write fails for lack of space.
+//! Watches the free space under the data directory of the host agent, the daemon that starts *runners* (the commands that the
+//! cluster runs). When space is low, the disk counts as *full* and no new runner starts. Logs call this state "disk pressure". A
+//! *reserve* file occupies some space in advance. The file is deleted when an essential write fails for lack of space.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -9,18 +10,20 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tracing::{info, warn};
 
-/// The size of the reserve: 16 MiB hold thousands of runner directories and exit records.
+/// The usual size of the reserve. 16 MiB are enough for the directories and exit statuses of thousands of runners.
 const RESERVE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// On a small file system the reserve is at most its size divided by this.
+/// On a small file system, the reserve is limited to the file system's size divided by this.
 const RESERVE_DIVISOR: u64 = 16;
 
-/// Pressure begins when the free space falls below a *threshold*, which is at most this. 256 MiB hold four full output logs.
-const PRESSURE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// On a small file system the threshold is at most its size divided by this.
-const PRESSURE_DIVISOR: u64 = 20;
+/// The disk counts as full when the free space falls below a *threshold*. This is the usual threshold: room for four logs of
+/// runner output at their maximum size.
+const THRESHOLD_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// On a small file system, the threshold is limited to the file system's size divided by this.
+const THRESHOLD_DIVISOR: u64 = 20;
 
-/// Pressure ends only when this percentage of the threshold is free, so that a host near the threshold does not flap.
-const RELIEF_PERCENT: u64 = 150;
+/// A full disk counts as full until the free space reaches this percentage of the threshold, so that the state does not flap near
+/// the threshold.
+const RECOVERY_PERCENT: u64 = 150;
 
 /// Watches one file system.
 #[derive(Debug)]
@@ -28,7 +31,7 @@ pub(crate) struct Disk {
     dir: PathBuf,
     /// The path of the reserve file.
     reserve: PathBuf,
-    /// Whether there is disk pressure.
+    /// Whether the disk counts as full.
     full: bool,
 }
 
@@ -49,7 +52,7 @@ impl Disk {
     /// Measures the file system.
     ///
     /// # Errors
-    /// Those of `statvfs`.
+    /// Fails if `statvfs` fails.
     pub(crate) fn space(&self) -> io::Result<Space> {
         let stat = statvfs(&self.dir)?;
         Ok(Space {
@@ -58,9 +61,9 @@ impl Disk {
         })
     }
 
-    /// Measures the disk and returns whether it counts as full. Creates the reserve if it is missing and there is space. If the file
-    /// system cannot be queried, the previous result stands.
-    pub(crate) fn check(&mut self) -> bool {
+    /// Measures the disk and returns whether it counts as full. Creates the reserve if it is missing and there is space. If the
+    /// file system cannot be queried, the previous result stands.
+    pub(crate) fn check_if_full(&mut self) -> bool {
         let space = match self.space() {
             Ok(space) => space,
             Err(error) => {
@@ -80,8 +83,9 @@ impl Disk {
         full
     }
 
-    /// Frees the reserve after a write failed for want of space; true when there was one to free.
-    pub(crate) fn release(&mut self) -> bool {
+    /// Deletes the reserve, and marks the disk as full. Call this after a write has failed for lack of space. Returns true if
+    /// there was a reserve to delete.
+    pub(crate) fn free_reserve(&mut self) -> bool {
         self.full = true;
         match std::fs::remove_file(&self.reserve) {
             Ok(()) => {
@@ -92,7 +96,8 @@ impl Disk {
         }
     }
 
-    /// Bytes to free to end the pressure; 0 without pressure, or when the file system cannot be queried.
+    /// Returns how many bytes must be freed for a full disk to recover. The result is 0 if the free space is not below the
+    /// threshold, or if the file system cannot be queried.
     #[must_use]
     pub(crate) fn bytes_to_free(&self) -> u64 {
         self.space().map_or(0, |space| shortfall(space, self.reserved_bytes()))
@@ -107,7 +112,7 @@ impl Disk {
         match allocate(&self.reserve, bytes) {
             Ok(()) => info!(bytes, "disk reserve in place"),
             Err(error) => {
-                warn!(%error, "no disk reserve");
+                warn!(%error, "cannot create the disk reserve");
                 let _best_effort = std::fs::remove_file(&self.reserve);
             }
         }
@@ -120,32 +125,37 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the disk counts as full. The space of a deleted reserve does not count as free, so deleting the reserve does not end the
-/// pressure.
+/// Whether the disk counts as full. The space of a deleted reserve does not count as free, so deleting the reserve does not
+/// change the result.
 fn is_full(space: Space, reserved_bytes: u64, was_full: bool) -> bool {
-    let (free, threshold) = (free(space, reserved_bytes), threshold(space));
-    free < if was_full { relief_threshold(threshold) } else { threshold }
+    let (usable, threshold) = (usable_bytes(space, reserved_bytes), threshold(space));
+    usable < if was_full { recovery_threshold(threshold) } else { threshold }
 }
 
 /// The available space, less what it would take to bring the reserve to its full size.
-fn free(space: Space, reserved_bytes: u64) -> u64 {
+fn usable_bytes(space: Space, reserved_bytes: u64) -> u64 {
     let missing = RESERVE_BYTES_MAX.min(space.total / RESERVE_DIVISOR).saturating_sub(reserved_bytes);
     space.available.saturating_sub(missing)
 }
 
 fn threshold(space: Space) -> u64 {
-    PRESSURE_BYTES_MAX.min(space.total / PRESSURE_DIVISOR)
+    THRESHOLD_BYTES_MAX.min(space.total / THRESHOLD_DIVISOR)
 }
 
-const fn relief_threshold(threshold: u64) -> u64 {
-    threshold / 100 * RELIEF_PERCENT
+const fn recovery_threshold(threshold: u64) -> u64 {
+    threshold / 100 * RECOVERY_PERCENT
 }
 
-/// How many bytes must be freed to end the pressure; 0 while there is none.
+/// Returns how many bytes must be freed to get above the recovery threshold, or 0 if the usable space is not below the threshold.
 fn shortfall(space: Space, reserved_bytes: u64) -> u64 {
-    let (free, threshold) = (free(space, reserved_bytes), threshold(space));
-    // One extra byte keeps the result above 0.
-    if free < threshold { relief_threshold(threshold).saturating_sub(free).saturating_add(1) } else { 0 }
+    let (usable, threshold) = (usable_bytes(space, reserved_bytes), threshold(space));
+    if usable < threshold {
+        // On a tiny file system, the recovery threshold can round down to less than the usable space. The extra byte ensures that
+        // this branch still returns at least 1.
+        recovery_threshold(threshold).saturating_sub(usable).saturating_add(1)
+    } else {
+        0
+    }
 }
 
 /// Whether the error was caused by a full disk or an exceeded disk quota.
@@ -161,30 +171,33 @@ mod tests {
     const MIB: u64 = 1024 * 1024;
 
     #[test]
-    fn pressure_has_hysteresis_and_counts_the_reserve_once() {
+    fn fullness_has_hysteresis_and_allows_for_a_missing_reserve() {
         let total = 1000 * MIB;
-        let with_mib = |available| Space { available: available * MIB, total };
-        // The threshold is 50 MiB, and the reserve 16 MiB. The last argument says whether the disk was full before.
-        assert!(!is_full(with_mib(51), 16 * MIB, false));
-        assert!(is_full(with_mib(49), 16 * MIB, false));
-        assert!(is_full(with_mib(60), 0, false), "space for the missing reserve does not count");
-        assert!(is_full(with_mib(60), 16 * MIB, true));
-        assert!(!is_full(with_mib(80), 16 * MIB, true));
-        assert_eq!(shortfall(with_mib(51), 16 * MIB), 0);
-        let space = with_mib(49);
+        let available_mib = |available| Space { available: available * MIB, total };
+        // The threshold is 50 MiB, and the reserve 16 MiB. The last argument of `is_full` says whether the disk was full before.
+        assert!(!is_full(available_mib(51), 16 * MIB, false));
+        assert!(is_full(available_mib(49), 16 * MIB, false));
+        assert!(
+            is_full(available_mib(60), 0, false),
+            "the space needed to recreate the reserve does not count as free"
+        );
+        assert!(is_full(available_mib(60), 16 * MIB, true));
+        assert!(!is_full(available_mib(80), 16 * MIB, true));
+        assert_eq!(shortfall(available_mib(51), 16 * MIB), 0);
+        let space = available_mib(49);
         let freed = Space { available: space.available + shortfall(space, 16 * MIB), ..space };
-        assert!(!is_full(freed, 16 * MIB, true), "so much is enough");
+        assert!(!is_full(freed, 16 * MIB, true), "freeing the shortfall is enough to recover");
     }
 
     #[test]
     fn the_reserve_is_created_when_there_is_space_and_freed_on_demand() {
         let temp = tempfile::tempdir().unwrap();
         let mut disk = Disk::new(temp.path());
-        if disk.check() {
+        if disk.check_if_full() {
             return; // this machine's own disk is full
         }
         assert!(disk.reserved_bytes() > 0);
-        assert!(disk.release());
-        assert!(!disk.release());
+        assert!(disk.free_reserve());
+        assert!(!disk.free_reserve());
     }
 }

@@ -1,24 +1,26 @@
-//! Tells the shim of an ended runner to exit, and waits until it has. A *shim* is the process that owns one runner's terminal and
-//! outlives the agent.
+//! Tells the shim of an ended runner to exit, and waits until it has. A *runner* is a command that the cluster runs on this host.
+//! Its *shim* is a separate process that owns its terminal.
 
 use std::time::Duration;
 
 use crate::runner::{Client, ClientError};
 
-/// A shim exits within milliseconds, or within ten seconds if an attached client is still reading its output.
+/// A shim exits within milliseconds, or within ten seconds if a user is still attached to the terminal and reading the output.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Succeeds when the shim has exited, also if it had exited before.
+/// Tells the shim to exit, and waits until it has. Also succeeds if the shim has already exited.
 ///
 /// # Errors
-/// As [`Client::reap`], and [`ClientError::Timeout`] when the shim agrees but does not exit.
-pub(crate) async fn dismiss(client: Client) -> Result<(), ClientError> {
-    let mut watch = client.watch();
-    match client.reap().await {
+/// Fails if the request to exit fails, for example because the runner has not ended. Returns [`ClientError::Timeout`] if the
+/// shim accepts the request but does not exit in time.
+pub(crate) async fn dismiss(shim: Client) -> Result<(), ClientError> {
+    let mut status = shim.watch();
+    match shim.request_exit().await {
         Ok(()) => {}
         Err(ClientError::Gone) => return Ok(()),
         Err(error) => return Err(error),
     }
-    let exited = async { while watch.changed().await.is_ok() {} };
+    // The status channel closes when the shim exits.
+    let exited = async { while status.changed().await.is_ok() {} };
     tokio::time::timeout(EXIT_TIMEOUT, exited).await.map_err(|_| ClientError::Timeout)
 }

@@ -1,22 +1,27 @@
-//! Identifies one start of a runner, which is called an *epoch*. An epoch is named by the position of the Raft log entry that placed
-//! the runner (rule P2 in docs/protocol.md). Directories, sockets, reports and commands all use the pair of runner id and epoch.
+//! Types that identify one start of a runner. A *runner* is a command that the cluster runs on a host, and each start of it is
+//! called an *epoch*. An epoch is identified by the position of the Raft log entry that assigned the runner to the host (rule P2
+//! in docs/protocol.md). Directories, sockets and messages all refer to a start by the pair of runner id and epoch.
 
 use std::fmt;
 use std::str::FromStr;
 
 use stratavore_proto::v1;
 
-/// The length of a runner id in characters. The node that accepts the launch chooses the id.
+/// The length of a runner id in characters. The id is chosen by the node that accepts the request to start the runner.
 pub const RUNNER_ID_CHARS: usize = 10;
 
 /// Alphabet of runner ids (Crockford base32, lower case).
 const ID_ALPHABET: &str = "0123456789abcdefghjkmnpqrstvwxyz";
 
-/// A position in the Raft log: either an epoch, or the index of a version of the cluster's state. The `incarnation` is a number that
-/// each restore or forced recovery of the cluster raises; positions are compared by it first (rule P1).
+/// A position in the Raft log. It usually identifies an epoch. Despite its name, the type is also used for other positions, for
+/// example to say how recent a copy of the cluster's state is.
+///
+/// Positions are compared by `incarnation` first (rule P1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch {
+    /// A number that each restore or forced recovery of the cluster raises.
     pub incarnation: u64,
+    /// The index of the log entry.
     pub index: u64,
 }
 
@@ -29,7 +34,7 @@ impl Epoch {
 
     /// The previous position in the same incarnation (index 0 stays 0).
     #[must_use]
-    pub const fn before(self) -> Self {
+    pub const fn previous(self) -> Self {
         Self { incarnation: self.incarnation, index: self.index.saturating_sub(1) }
     }
 }
@@ -52,11 +57,12 @@ impl FromStr for Epoch {
     }
 }
 
-/// Parses a number in its canonical form only. Other forms that `u64::from_str` accepts (`+1`, `007`) would give one directory a second
-/// name.
+/// Parses a number in its canonical form only. Epochs appear in directory names. If the other forms that `u64::from_str` accepts
+/// (`+1`, `007`) were allowed, two directories could stand for the same epoch.
 fn parse_number(text: &str) -> Option<u64> {
-    let canonical = text.bytes().all(|b| b.is_ascii_digit()) && (text.len() == 1 || !text.starts_with('0'));
-    if canonical { text.parse().ok() } else { None }
+    let is_canonical =
+        text.bytes().all(|b| b.is_ascii_digit()) && (text.len() == 1 || !text.starts_with('0'));
+    if is_canonical { text.parse().ok() } else { None }
 }
 
 impl From<Epoch> for v1::Epoch {
@@ -79,13 +85,13 @@ pub struct RunnerKey {
 }
 
 impl RunnerKey {
-    /// A key whose runner id is checked, so that it can safely name files.
+    /// Creates a key. The runner id is validated, so that the key is safe to use in file names.
     ///
     /// # Errors
     /// [`KeyError::Runner`] unless the id is ten characters of the id alphabet.
     pub fn new(runner: &str, epoch: Epoch) -> Result<Self, KeyError> {
-        let valid = runner.len() == RUNNER_ID_CHARS && runner.chars().all(|c| ID_ALPHABET.contains(c));
-        if valid {
+        let is_valid = runner.len() == RUNNER_ID_CHARS && runner.chars().all(|c| ID_ALPHABET.contains(c));
+        if is_valid {
             Ok(Self { runner: runner.to_owned(), epoch })
         } else {
             Err(KeyError::Runner(runner.to_owned()))
@@ -101,9 +107,8 @@ impl RunnerKey {
         Self::new(runner, epoch.into())
     }
 
-    /// Id of the runner.
     #[must_use]
-    pub fn runner(&self) -> &str {
+    pub fn runner_id(&self) -> &str {
         &self.runner
     }
 
@@ -150,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_spelling_names_a_key() {
+    fn malformed_and_non_canonical_keys_are_rejected() {
         for bad in [
             "",
             "0123456789",
@@ -168,6 +173,6 @@ mod tests {
     #[test]
     fn epochs_compare_by_incarnation_first() {
         assert!(Epoch::new(2, 1) > Epoch::new(1, 99));
-        assert_eq!(Epoch::new(1, 0).before(), Epoch::new(1, 0));
+        assert_eq!(Epoch::new(1, 0).previous(), Epoch::new(1, 0));
     }
 }

@@ -1,27 +1,29 @@
-//! Exit codes of `stratavore-agent`, and the error type that carries them.
+//! Exit codes of the host agent, `stratavore-agent`, and the error type that carries them. The host agent is the daemon that runs
+//! the cluster's commands on one machine.
 
 use stratavore_settings::failure;
 
-/// The exit codes of failures. Those up to 8 mean the same as in the `stratavore` command line.
+/// The exit codes of failures. The codes up to 8 have the same meaning as in the `stratavore` command-line client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
-    /// Anything without a code of its own.
+    /// A failure that fits no other code.
     Generic = 1,
-    /// Wrong arguments.
+    /// The arguments or the data directory are not valid.
     Usage = 2,
-    /// Token or key refused.
+    /// The cluster refused the join token or this host's key.
     Permission = 4,
-    /// The data directory is in use, or belongs to a cluster already.
+    /// Another process is using the data directory, or the directory already belongs to another host or cluster.
     Conflict = 5,
     /// No node could be reached.
     Unreachable = 7,
-    /// Not done in time.
+    /// The operation did not finish in time.
     Timeout = 8,
-    /// The cluster removed this host. Every runner is stopped, and restarting the agent is pointless (rule P18 in docs/protocol.md).
+    /// The cluster has removed this host. The host agent has stopped every command that it ran for the cluster, and restarting
+    /// the host agent is pointless (rule P18 in docs/protocol.md).
     Removed = 20,
 }
 
-/// A command that failed.
+/// The error of a `stratavore-agent` subcommand, with its exit code.
 pub(crate) type Failure = failure::Failure<Code>;
 
 impl failure::Code for Code {
@@ -31,7 +33,7 @@ impl failure::Code for Code {
         match self {
             Self::Usage => "the arguments or the data directory are not valid",
             Self::Permission => "the token or the key was refused",
-            Self::Conflict => "a data directory serves one process, one host and one cluster",
+            Self::Conflict => "a data directory can be used by only one process, for one host in one cluster",
             Self::Unreachable => "no node replied",
             Self::Timeout => "the time ran out",
             Self::Removed => "this host was removed from the cluster",

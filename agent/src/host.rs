@@ -1,4 +1,5 @@
-//! Reads this machine's fixed properties (its *facts*) and its current load, mostly from /proc, for the agent's reports to the cluster.
+//! Reads this machine's fixed properties (its *facts*) and its current load, mostly from /proc. The host agent, Stratavore's
+//! daemon on this machine, reports both to the cluster.
 
 use std::fs;
 use std::path::Path;
@@ -15,10 +16,19 @@ pub(crate) fn boot_id() -> String {
         .unwrap_or_default()
 }
 
-/// The facts that the scheduler uses. `slots` is how many runners may run at once. `features` names this host's abilities. `fence`
-/// names the host's means of killing all processes of a runner: `cgroup`, `pidns`, or `weak` if it has neither.
+/// Collects the facts that the scheduler uses to choose a host for a *runner* (a command that the cluster runs).
+///
+/// - `slots` is how many runners are allowed to run here at once.
+/// - `features` names the optional capabilities that the host agent has found on this host.
+/// - `fence` names how this host kills all processes of a runner: `cgroup`, `pidns` (a PID namespace), or `weak` if neither is
+///   available.
 #[must_use]
-pub(crate) fn facts(slots: u32, memory_bytes: u64, features: Vec<String>, fence: &str) -> v1::HostFacts {
+pub(crate) fn collect_facts(
+    slots: u32,
+    memory_bytes: u64,
+    features: Vec<String>,
+    fence: &str,
+) -> v1::HostFacts {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     v1::HostFacts {
         slots,
@@ -31,7 +41,7 @@ pub(crate) fn facts(slots: u32, memory_bytes: u64, features: Vec<String>, fence:
     }
 }
 
-/// One sample for a load report. What cannot be read is 0.
+/// One sample for a load report. A field is 0 if its value cannot be read.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Load {
     /// The load average over one minute, in thousandths.
@@ -40,9 +50,9 @@ pub(crate) struct Load {
     pub disk_available_bytes: u64,
 }
 
-/// Measures the load. The free disk space is that of the file system that holds `dir`.
+/// Measures the load. Free disk space is measured on the file system that contains `dir`.
 #[must_use]
-pub(crate) fn load(dir: &Path) -> Load {
+pub(crate) fn measure_load(dir: &Path) -> Load {
     let loadavg = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     Load {
         load1_milli: loadavg.split_whitespace().next().and_then(parse_thousandths).unwrap_or(0),
@@ -72,11 +82,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_has_facts() {
-        let facts = facts(7, meminfo_bytes("MemTotal:"), vec![], "weak");
+    fn the_facts_boot_id_and_load_of_this_machine_can_be_read() {
+        let facts = collect_facts(7, meminfo_bytes("MemTotal:"), vec![], "weak");
         assert!(facts.cpu_milli >= 1000 && facts.memory_bytes > 0 && facts.slots == 7);
         assert_eq!(boot_id().len(), 36);
-        assert!(load(Path::new("/")).memory_available_bytes > 0);
+        assert!(measure_load(Path::new("/")).memory_available_bytes > 0);
     }
 
     #[test]

@@ -1,49 +1,58 @@
-//! The `join` command, which makes this host part of a cluster. It generates a key that never leaves the host, and exchanges a one-time
-//! token for a certificate.
+//! The `join` command, which makes this host part of a cluster. It generates a private key that never leaves the host, and sends
+//! a one-time join token to a node (one of the cluster's servers), which answers with a certificate for the key.
 //!
-//! The key is on disk before the token is used, so a retry after a lost answer sends the same key and gets the same answer.
-//! `agent.json` is written last: only that file says that the host belongs to a cluster.
+//! The key is saved before the token is used. If the node's answer is lost, a retry therefore presents the same key, and the node
+//! repeats its answer instead of rejecting the token as used. `agent.json` is written last, because the host counts as a member
+//! of a cluster as soon as that file exists.
 
 use std::path::Path;
 
 use stratavore_certs::{Credentials, JoinToken, KeyPair, Role};
 use stratavore_join::{JoinError, Kind};
 use stratavore_proto::v1;
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 
 use crate::args;
 use crate::data_dir::DataDir;
 use crate::failure::{Code, Failure};
-use crate::membership::{Gateway, Membership, Trust};
+use crate::membership::{Gateway, Membership, TrustBundle};
 
-/// Name of the key and certificate files below `pki/`.
-const CREDENTIALS: &str = "host";
+/// The base name of the key and certificate files in `pki/`.
+const CREDENTIALS_NAME: &str = "host";
 
-/// The environment variable that holds the token when no file is named.
+/// The environment variable that holds the token when `--token-file` is not given.
 const TOKEN_VARIABLE: &str = "STRATAVORE_TOKEN";
 
-/// Joins and returns a message about what to run next.
+/// Joins the cluster, and returns a message that tells the user what to run next.
 pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     let token = read_token(args.token_file.as_deref())?;
     if token.role() != Role::Host {
-        let cause = format!("this token is for a {}", role_name(token.role()));
+        let cause = format!("this token is for a {}", describe_role_with_advice(token.role()));
         return Err(Failure::new(
             Code::Usage,
             "cannot join as a host",
             cause,
-            "create one with `stratavore token create --role host`",
+            "create a host token with `stratavore token create --role host`",
         ));
     }
-    let dir = data_dir(&args.data_dir)?;
+    let dir = resolve_data_dir(&args.data_dir)?;
     dir.create().map_err(|error| directory_failure(&dir, &error))?;
-    let _lock = dir.lock().map_err(|error| error.failure())?;
-    let host_id = if args.again { existing_host_id(&dir, &token)? } else { refuse_second_cluster(&dir)? };
-    let key = KeyPair::load_or_generate(&dir.pki().join(format!("{CREDENTIALS}.key"))).map_err(|error| {
-        Failure::of(Code::Generic, &error, "check the data directory and its permissions")
-    })?;
+    let _lock = dir.lock().map_err(|error| error.to_failure())?;
+    let host_id = if args.again {
+        existing_host_id(&dir, &token)?
+    } else {
+        check_not_joined(&dir)?;
+        // A new host sends an empty id, and the node chooses one.
+        String::new()
+    };
+    let key =
+        KeyPair::load_or_generate(&dir.pki().join(format!("{CREDENTIALS_NAME}.key"))).map_err(|error| {
+            Failure::from_error(Code::Generic, &error, "check the data directory and its permissions")
+        })?;
     let request = v1::JoinRequest {
-        name: args.name.clone().unwrap_or_else(host_name),
+        name: args.name.clone().unwrap_or_else(default_host_name),
         labels: args.labels.iter().cloned().collect(),
+        // The host's capacity. By default, each command that the cluster runs here takes one slot.
         slots: args.slots,
         host_id,
         ..stratavore_join::request(&token, &key).map_err(join_failure)?
@@ -60,33 +69,37 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     ))
 }
 
-pub(crate) fn data_dir(path: &Path) -> Result<DataDir, Failure> {
-    DataDir::new(path)
-        .map_err(|error| Failure::of(Code::Generic, &error, "name the data directory by its full path"))
+pub(crate) fn resolve_data_dir(path: &Path) -> Result<DataDir, Failure> {
+    DataDir::new(path).map_err(|error| {
+        Failure::from_error(Code::Generic, &error, "give the absolute path of the data directory")
+    })
 }
 
 fn directory_failure(dir: &DataDir, error: &std::io::Error) -> Failure {
-    let what = format!("cannot make {}", dir.root().display());
+    let message = format!("cannot create {}", dir.root().display());
     Failure::new(
         Code::Generic,
-        what,
+        message,
         error.to_string(),
         "name a --data-dir that this user can write to, on a disk with room",
     )
 }
 
 fn read_token(file: Option<&Path>) -> Result<JoinToken, Failure> {
-    let next = "give the token by --token-file FILE, by stdin with --token-file -, or in STRATAVORE_TOKEN";
+    let next_step =
+        "give the token with --token-file FILE, on stdin with --token-file -, or in STRATAVORE_TOKEN";
     let token = match (file, std::env::var(TOKEN_VARIABLE)) {
         (Some(file), _) => JoinToken::read(file),
         (None, Ok(text)) if !text.is_empty() => JoinToken::find(&text).map_err(Into::into),
-        (None, _) => return Err(Failure::new(Code::Usage, "no token", "", next)),
+        (None, _) => return Err(Failure::new(Code::Usage, "no token", "", next_step)),
     };
-    token.map_err(|error| Failure::new(Code::Usage, "cannot use the token", chain(&error), next))
+    token.map_err(|error| {
+        Failure::new(Code::Usage, "cannot use the token", format_error_chain(&error), next_step)
+    })
 }
 
-/// Names the role for an error message, with the command that accepts a token of that role.
-fn role_name(role: Role) -> &'static str {
+/// Describes the role for an error message. For a role other than host, it also names the command that accepts such a token.
+fn describe_role_with_advice(role: Role) -> &'static str {
     match role {
         Role::Node => "control-plane node; use `stratavored join`",
         Role::Host => "host",
@@ -94,46 +107,62 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// For `--again`: this host's existing id. The token's cluster no longer knows the host, because it was restored from an older backup.
+/// Returns the id that this host already has, so that `--again` can rejoin with it. Rejoining is needed when the cluster was
+/// restored from a backup that is older than this host's first join, and so no longer knows the host.
 fn existing_host_id(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
-    let membership = Membership::load(dir)
-        .map_err(|error| Failure::of(Code::Usage, &error, "join without --again: this host is a new one"))?;
+    let membership = Membership::load(dir).map_err(|error| {
+        Failure::from_error(
+            Code::Usage,
+            &error,
+            "join without --again, because this host has not joined before",
+        )
+    })?;
     token.check_cluster(&membership.cluster_id).map_err(|error| {
-        Failure::of(Code::Conflict, &error, "ask for a token of the cluster that this host belongs to")
+        Failure::from_error(
+            Code::Conflict,
+            &error,
+            "ask for a token of the cluster that this host belongs to",
+        )
     })?;
     Ok(membership.host_id)
 }
 
-/// Fails if the data directory already belongs to a cluster. Otherwise returns the empty id with which a new host joins.
-fn refuse_second_cluster(dir: &DataDir) -> Result<String, Failure> {
-    let found = Membership::find(dir)
-        .map_err(|error| Failure::of(Code::Generic, &error, "repair or remove that file"))?;
-    let Some(found) = found else { return Ok(String::new()) };
-    let cause = format!("{} is host {} of cluster {}", dir.root().display(), found.name, found.cluster_id);
-    let next = "run `stratavore-agent run` with it, or join with another --data-dir";
-    Err(Failure::new(Code::Conflict, "this data directory belongs to a cluster already", cause, next))
+/// Fails if the data directory already belongs to a cluster.
+fn check_not_joined(dir: &DataDir) -> Result<(), Failure> {
+    let membership = Membership::load_if_joined(dir)
+        .map_err(|error| Failure::from_error(Code::Generic, &error, "repair or remove that file"))?;
+    let Some(membership) = membership else { return Ok(()) };
+    let cause =
+        format!("{} is host {} of cluster {}", dir.root().display(), membership.name, membership.cluster_id);
+    let next_step = "run `stratavore-agent run` with this data directory, or join with another --data-dir";
+    Err(Failure::new(Code::Conflict, "this data directory belongs to a cluster already", cause, next_step))
 }
 
 fn join_failure(error: JoinError) -> Failure {
     let code = match error {
-        JoinError::Refused { kind, reason, message, next } => return refused(kind, &reason, &message, &next),
+        JoinError::Refused { kind, reason, message, next: node_advice } => {
+            return refusal_failure(kind, &reason, &message, &node_advice);
+        }
         JoinError::Setup(_) | JoinError::Unusable(_) => Code::Generic,
         JoinError::OtherCluster(_) => Code::Permission,
         JoinError::Unanswered(_) => Code::Unreachable,
     };
-    Failure::saying(code, chain(&error), error.next_step())
+    Failure::from_message(code, format_error_chain(&error), error.next_step())
 }
 
-/// Builds the failure for a join that a node refused. `reason` is the node's error code, and `kind` is the class of that code.
-fn refused(kind: Kind, reason: &str, message: &str, node_advice: &str) -> Failure {
-    let (code, next) = match reason {
+/// Builds the failure for a join that a node refused. `reason` is the node's error code, and `kind` is the category of that code.
+fn refusal_failure(kind: Kind, reason: &str, message: &str, node_advice: &str) -> Failure {
+    let (code, next_step) = match reason {
         "token_expired" | "token_used" | "token_revoked" | "token_unknown" => {
             (Code::Permission, "create a new token with `stratavore token create --role host`")
         }
         "token_foreign" => (Code::Permission, "check --server: the token was made by another cluster"),
-        "token_role" => (Code::Permission, "create one with `stratavore token create --role host`"),
-        // This happens only with `--again`: for a new host the node chooses the id itself, and retries if it is taken.
-        "id_taken" => (Code::Conflict, "the cluster knows this host: run `stratavore-agent run` with it"),
+        "token_role" => (Code::Permission, "create a host token with `stratavore token create --role host`"),
+        // This happens only with `--again`: for a new host the node chooses the id itself, and chooses again if the id is taken.
+        "id_taken" => (
+            Code::Conflict,
+            "the cluster knows this host already, so no join is needed: run `stratavore-agent run`",
+        ),
         "name_taken" | "bad_name" => (Code::Conflict, "join with another --name"),
         _ => match kind {
             Kind::Argument => (Code::Usage, ""),
@@ -141,20 +170,21 @@ fn refused(kind: Kind, reason: &str, message: &str, node_advice: &str) -> Failur
             Kind::Conflict => (Code::Conflict, ""),
         },
     };
-    let error = if reason.is_empty() {
+    let headline = if reason.is_empty() {
         "the join was refused".to_owned()
     } else {
         format!("the join was refused: {reason}")
     };
+    // The node's advice is preferred. The exception is `id_taken`, for which the advice above is specific to `--again`.
     Failure::new(
         code,
-        error,
+        headline,
         message,
-        if node_advice.is_empty() || reason == "id_taken" { next } else { node_advice },
+        if node_advice.is_empty() || reason == "id_taken" { next_step } else { node_advice },
     )
 }
 
-/// Stores the credentials and the cluster's response; `agent.json` is written last.
+/// Stores the credentials and the node's response. The [`Membership`], which is the file `agent.json`, is written last.
 fn store_response(
     dir: &DataDir,
     args: &args::Join,
@@ -165,29 +195,30 @@ fn store_response(
         host_id: response.id,
         name: response.name,
         cluster_id: response.cluster_id,
+        // A number that rises whenever the cluster is restored from a backup.
         incarnation: response.incarnation,
         slots: args.slots,
         labels: args.labels.iter().cloned().collect(),
-        nodes: Gateway::of_nodes(&response.nodes),
+        // A gateway is a node that accepts connections from hosts.
+        nodes: Gateway::from_nodes(&response.nodes),
     };
-    let stored = credentials.save(&dir.pki(), CREDENTIALS).map_err(|error| chain(&error));
+    let result = credentials.save(&dir.pki(), CREDENTIALS_NAME).map_err(|error| format_error_chain(&error));
     // With `--again`, the stored list of trusted nodes dates from before the cluster's restore, so it is replaced.
-    let reset_trust = || if args.again { Trust::first(&membership).save(dir) } else { Ok(()) };
-    let stored = stored.and_then(|()| reset_trust().map_err(|error| chain(&error)));
-    let stored = stored.and_then(|()| membership.save(dir).map_err(|error| chain(&error)));
-    stored.map_err(|cause| {
-        let next =
-            "make room or fix permissions, then run the same line again: the same key gets the same answer";
-        Failure::new(Code::Generic, "joined, but the data directory cannot be written", cause, next)
+    let reset_trust = || if args.again { TrustBundle::initial(&membership).save(dir) } else { Ok(()) };
+    let result = result.and_then(|()| reset_trust().map_err(|error| format_error_chain(&error)));
+    let result = result.and_then(|()| membership.save(dir).map_err(|error| format_error_chain(&error)));
+    result.map_err(|cause| {
+        let next_step = "free disk space or fix the permissions, then repeat the command with the same token";
+        Failure::new(Code::Generic, "joined, but the data directory cannot be written", cause, next_step)
     })?;
     Ok(membership)
 }
 
-/// The machine's name, converted to a valid host name for the cluster. If it is empty, the cluster chooses one.
-fn host_name() -> String {
+/// The machine's name, converted to a valid host name for the cluster. If the result is empty, the cluster chooses a name.
+fn default_host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
     let first_label = name.split('.').next().unwrap_or_default();
-    let legal: String =
+    let sanitized: String =
         first_label.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(63).collect();
-    legal.trim_start_matches('-').to_owned()
+    sanitized.trim_start_matches('-').to_owned()
 }

@@ -1,10 +1,17 @@
-//! The *ledger* performs all of the agent's own writes about runners, in the order in which the supervisor decided them. Each batch of
-//! writes shares one fdatasync.
+//! The *ledger* writes the host agent's on-disk records about *runners*, the commands that the cluster runs. The *supervisor*,
+//! the part of the agent that decides what to start and stop, requests these writes. The ledger performs them in order and in
+//! batches.
 //!
-//! Before a runner starts, the ledger records a *start intent*: it creates the runner's directory. It then syncs the *watermark*, the
-//! highest Raft index for which every requested start has its directory. So after `kill -9` of the agent no requested start is
-//! forgotten, and after a power cut nothing that may have run is started again. An *epoch* is one start of a runner. It is
-//! identified by a position in the Raft log, so the type `Epoch` also serves for the watermark.
+//! An *epoch* is one start of a runner, and a [`RunnerKey`] names a runner and one of its epochs. Before an epoch starts, the
+//! ledger records a *start intent*: it creates a directory for that epoch. It then saves the *watermark*, the Raft log position
+//! up to which it has created a directory for every requested start. The directories ensure that no start is forgotten if the
+//! agent is killed.
+//!
+//! The watermark is synced to disk, but the directories are not, so a power cut can lose them. If a start at or below the
+//! watermark has no directory, the directory might have been lost after the command ran. The agent refuses such a start, so that
+//! nothing runs twice.
+//!
+//! An epoch is identified by a position in the Raft log, so the type [`Epoch`] is also used for the watermark.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -26,27 +33,30 @@ use crate::runner;
 use crate::supervisor::{RunnerEvent, blank_report};
 use crate::watermarks::{WatermarkFile, Watermarks};
 
-/// The exit record of an epoch that ended before it started, in its otherwise empty directory.
+/// The file that records the end of an epoch whose command never started. It is the only file in that epoch's directory.
 const UNSTARTED_FILE: &str = "unstarted.json";
 
-/// The revision number of that record. It supersedes revision 0, which the agent reports while a start is pending.
+/// The revision number of the report that tells the cluster that such an epoch has ended. A report replaces those with lower
+/// revisions, and the agent uses revision 0 while a start is pending.
 const UNSTARTED_REV: u64 = 1;
 
 /// One write, or other blocking operation.
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
-    /// Create the directories of `keys`, and raise the watermark towards `seen`, the index up to which all requests have been received.
-    RecordIntents { keys: Vec<RunnerKey>, seen: Epoch },
+    /// Create the directories of `keys`, and raise the watermark towards `received_until`. The agent has received all start
+    /// requests up to that position.
+    RecordIntents { keys: Vec<RunnerKey>, received_until: Epoch },
     /// Record that an epoch ended without having started.
     EndUnstarted { key: RunnerKey, state: v1::RunnerState, reason: String },
-    /// Mark that the cluster has acknowledged the end of an epoch.
-    Acknowledge { key: RunnerKey },
+    /// Record that the cluster has acknowledged the end of an epoch.
+    RecordAcknowledgedEnd { key: RunnerKey },
     /// Remove the directory of a cancelled start.
     Discard { key: RunnerKey },
-    /// Increment the number that identifies the agent's next connection to a node, and sync it before it is used (rule P14 in
-    /// docs/protocol.md). The result is greater than `above`, the highest number that the cluster is known to have seen.
+    /// Choose the number of the agent's next connection to the cluster, and sync that number to disk (rule P14 in
+    /// docs/protocol.md). It is greater than the previous number, and than `above`, the highest number that the cluster is known
+    /// to have seen.
     NextConnection { above: u64 },
-    /// Check the free space again.
+    /// Check whether the disk is full.
     CheckDisk,
     /// Create one spare directory for a future start.
     RefillDirPool,
@@ -59,7 +69,7 @@ pub(crate) struct BatchResult {
     pub(crate) events: Vec<(RunnerKey, RunnerEvent)>,
     /// Operations that failed and must be retried.
     pub(crate) retries: Vec<Op>,
-    /// Set when the batch checked the disk, or ran out of space.
+    /// Whether the disk is full. `None` if the batch neither checked the disk nor ran out of space.
     pub(crate) disk_full: Option<bool>,
     /// The result of [`Op::NextConnection`], if the batch had one.
     pub(crate) connection: Option<io::Result<u64>>,
@@ -67,11 +77,12 @@ pub(crate) struct BatchResult {
     pub(crate) dir_pool_low: bool,
 }
 
-/// Owns the files, and runs one batch at a time.
+/// Performs the writes in the agent's data directory, one batch at a time.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     dir: DataDir,
-    /// Holds the watermark and the number of the latest connection.
+    /// Stores two counters, which together are called [`Watermarks`]: `applied_position` is the watermark of the module comment,
+    /// and `connection` is the number of the agent's latest connection attempt.
     watermarks: WatermarkFile,
     disk: Disk,
     /// Spare directories, prepared in advance so that a start is fast.
@@ -92,89 +103,95 @@ impl Ledger {
     /// Opens the files of `dir`, whose lock the caller holds.
     ///
     /// # Errors
-    /// Those of [`WatermarkFile::open`].
+    /// When [`WatermarkFile::open`] fails.
     pub(crate) fn open(dir: DataDir) -> io::Result<Self> {
         let watermarks = WatermarkFile::open(dir.root())?;
         let mut disk = Disk::new(dir.root());
-        disk.check();
+        disk.check_if_full();
         let dir_pool = DirPool::open(dir.dir_pool());
         Ok(Self { dir, watermarks, disk, dir_pool, missing_intents: MissingIntents::default() })
     }
 
-    /// The watermarks that are on disk.
-    pub(crate) fn seen(&self) -> Watermarks {
+    /// The two counters as they are on disk: the watermark (`applied_position`) and the latest connection number.
+    pub(crate) fn saved_watermarks(&self) -> Watermarks {
         self.watermarks.value()
     }
 
     /// Executes a batch in order, with one fdatasync for all watermark updates.
     pub(crate) fn run(&mut self, ops: Vec<Op>) -> BatchResult {
         let mut result = BatchResult::default();
-        let mut intended = Vec::new();
-        let mut seen = self.watermarks.value().index;
-        let mut refill_works = true;
+        let mut created = Vec::new();
+        let mut received_until = self.watermarks.value().applied_position;
+        let mut refill_succeeded = true;
         for op in ops {
             match op {
-                Op::RecordIntents { keys, seen: requested } => {
-                    seen = seen.max(requested);
+                Op::RecordIntents { keys, received_until: position } => {
+                    received_until = received_until.max(position);
                     for key in keys {
-                        self.create_intent_dir(key, &mut intended, &mut result);
+                        self.create_intent_dir(key, &mut created, &mut result);
                     }
                 }
                 Op::EndUnstarted { key, state, reason } => {
                     self.end_unstarted(key, state, reason, &mut result)
                 }
-                Op::Acknowledge { key } => self.acknowledge(&key),
+                Op::RecordAcknowledgedEnd { key } => self.acknowledge(&key),
                 Op::Discard { key } => self.discard(&key),
                 Op::NextConnection { above } => result.connection = Some(self.next_connection(above)),
-                Op::CheckDisk => result.disk_full = Some(self.disk.check()),
-                Op::RefillDirPool => refill_works = self.dir_pool.fill(),
+                Op::CheckDisk => result.disk_full = Some(self.disk.check_if_full()),
+                Op::RefillDirPool => refill_succeeded = self.dir_pool.add_spare(),
             }
         }
-        result.dir_pool_low = refill_works && self.dir_pool.is_low();
-        self.save_watermark(seen, intended, &mut result);
+        result.dir_pool_low = refill_succeeded && self.dir_pool.needs_spare();
+        self.save_watermark(received_until, created, &mut result);
         result
     }
 
     fn next_connection(&mut self, above: u64) -> io::Result<u64> {
-        let value = self.watermarks.value();
-        let connection = value.connection.max(above).saturating_add(1);
-        self.watermarks.save(Watermarks { connection, ..value })?;
+        let current = self.watermarks.value();
+        let connection = current.connection.max(above).saturating_add(1);
+        self.watermarks.save(Watermarks { connection, ..current })?;
         Ok(connection)
     }
 
-    fn create_intent_dir(&mut self, key: RunnerKey, intended: &mut Vec<RunnerKey>, result: &mut BatchResult) {
-        let path = self.dir.runner(&key);
-        let made =
-            if self.dir_pool.take(&path) { Ok(()) } else { self.with_reserve(result, || make_dir(&path)) };
-        match made {
+    fn create_intent_dir(&mut self, key: RunnerKey, created: &mut Vec<RunnerKey>, result: &mut BatchResult) {
+        let path = self.dir.epoch_dir(&key);
+        let outcome = if self.dir_pool.move_spare_to(&path) {
+            Ok(())
+        } else {
+            self.retry_if_disk_full(result, || make_dir(&path))
+        };
+        match outcome {
             Ok(()) => {
-                self.missing_intents.resolve(&key);
-                intended.push(key);
+                self.missing_intents.clear_missing(&key);
+                created.push(key);
             }
             Err(error) => {
                 self.missing_intents.mark_missing(&key);
-                let cause = cause(&error, "the runner's directory cannot be made");
+                let cause = describe_failure(&error, "the runner's directory cannot be made");
                 result.events.push((key, RunnerEvent::IntentFailed { cause }));
             }
         }
     }
 
-    /// Raises the watermark as far towards `seen` as is safe. Then reports for each start in `intended`, whose directory this batch has
-    /// created, whether it may go ahead.
-    fn save_watermark(&mut self, seen: Epoch, intended: Vec<RunnerKey>, result: &mut BatchResult) {
-        let index = self.missing_intents.safe_watermark(seen);
-        let value = self.watermarks.value();
-        let saved =
-            if index > value.index { self.watermarks.save(Watermarks { index, ..value }) } else { Ok(()) };
+    /// Raises the watermark as far towards `received_until` as is safe. `created` lists the starts whose directories this batch
+    /// has created. For each of them, adds an event that says whether the start can go ahead.
+    fn save_watermark(&mut self, received_until: Epoch, created: Vec<RunnerKey>, result: &mut BatchResult) {
+        let safe_watermark = self.missing_intents.safe_watermark(received_until);
+        let current = self.watermarks.value();
+        let saved = if safe_watermark > current.applied_position {
+            self.watermarks.save(Watermarks { applied_position: safe_watermark, ..current })
+        } else {
+            Ok(())
+        };
         if let Err(error) = &saved {
-            error!(%error, "the last seen state index cannot be synced to disk; nothing is started");
+            error!(%error, "the record of received start requests cannot be synced to disk, so no runner is started");
         }
-        let durable = self.watermarks.value().index;
-        for key in intended {
+        let watermark_on_disk = self.watermarks.value().applied_position;
+        for key in created {
             let event = match &saved {
-                Ok(()) => self.missing_intents.on_directory_created(&key, durable),
+                Ok(()) => self.missing_intents.on_directory_created(&key, watermark_on_disk),
                 Err(error) => RunnerEvent::IntentFailed {
-                    cause: cause(error, "the start request cannot be synced to disk"),
+                    cause: describe_failure(error, "the start request cannot be synced to disk"),
                 },
             };
             result.events.push((key, event));
@@ -188,13 +205,16 @@ impl Ledger {
         reason: String,
         result: &mut BatchResult,
     ) {
-        let path = self.dir.runner(&key);
+        let path = self.dir.epoch_dir(&key);
         let record =
             Unstarted { state: state.as_str_name().to_owned(), reason, ended_at_unix_ms: clock::unix_ms() };
-        match self.with_reserve(result, || make_dir(&path).and_then(|()| write_record(&path, &record))) {
+        match self.retry_if_disk_full(result, || make_dir(&path).and_then(|()| write_record(&path, &record)))
+        {
             Ok(()) => {
-                self.missing_intents.resolve(&key);
-                result.events.push((key.clone(), RunnerEvent::EndedUnstarted(report_of(&key, &record))));
+                self.missing_intents.clear_missing(&key);
+                result
+                    .events
+                    .push((key.clone(), RunnerEvent::EndedUnstarted(unstarted_report(&key, &record))));
             }
             Err(error) => {
                 warn!(runner = %key, %error, "the end of a runner that never started cannot be recorded yet");
@@ -204,23 +224,24 @@ impl Ledger {
         }
     }
 
-    /// Writes the file that marks the epoch's end as acknowledged. It is not synced: if it is lost, the end is only reported once more.
+    /// Writes the file that marks the epoch's end as acknowledged. The file is not synced: losing it only makes the agent
+    /// report the end once more.
     fn acknowledge(&mut self, key: &RunnerKey) {
-        let marker_path = self.dir.acknowledged(key);
+        let marker_path = self.dir.acknowledged_marker(key);
         if let Err(error) = std::fs::write(marker_path, retention::marker_content()) {
-            warn!(runner = %key, %error, "the acknowledged end cannot be marked; it will be reported again after a restart");
+            warn!(runner = %key, %error, "cannot record the acknowledgement of the runner's end; a restart will report the end again");
         }
     }
 
     fn discard(&mut self, key: &RunnerKey) {
-        self.missing_intents.resolve(key);
-        if let Err(error) = runner::remove_dir(&self.dir.runner(key)) {
+        self.missing_intents.clear_missing(key);
+        if let Err(error) = runner::remove_dir(&self.dir.epoch_dir(key)) {
             warn!(runner = %key, %error, "the directory of a cancelled start cannot be removed");
         }
     }
 
-    /// Runs `write`. If the disk is full, this deletes the file that reserves space for that case, and tries once more.
-    fn with_reserve(
+    /// Runs `write`. If the disk is full, deletes a file that is kept only to reserve space, and tries once more.
+    fn retry_if_disk_full(
         &mut self,
         result: &mut BatchResult,
         mut write: impl FnMut() -> io::Result<()>,
@@ -228,34 +249,34 @@ impl Ledger {
         match write() {
             Err(error) if is_no_space(&error) => {
                 result.disk_full = Some(true);
-                if self.disk.release() { write() } else { Err(error) }
+                if self.disk.free_reserve() { write() } else { Err(error) }
             }
             other => other,
         }
     }
 }
 
-/// The report about an epoch that never started, if its directory has such a record. A torn record counts as none, so the cluster's
-/// request is executed again.
+/// Reads an epoch's [`UNSTARTED_FILE`], and returns it as a report for the cluster. Returns `None` if the file is missing or only
+/// partly written. The agent then handles the cluster's request for this epoch again.
 pub(crate) fn read_unstarted_exit(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
-    let bytes = std::fs::read(dir.runner(key).join(UNSTARTED_FILE)).ok()?;
+    let bytes = std::fs::read(dir.epoch_dir(key).join(UNSTARTED_FILE)).ok()?;
     let record: Unstarted = serde_json::from_slice(&bytes).ok()?;
-    Some(report_of(key, &record))
+    Some(unstarted_report(key, &record))
 }
 
-fn report_of(key: &RunnerKey, record: &Unstarted) -> v1::Observation {
+fn unstarted_report(key: &RunnerKey, record: &Unstarted) -> v1::Observation {
     let state = v1::RunnerState::from_str_name(&record.state).unwrap_or(v1::RunnerState::Failed);
     v1::Observation {
         rev: UNSTARTED_REV,
         reason: record.reason.clone(),
-        exit: Some(v1::Exit { reason: code_of(&record.reason).to_owned(), ..Default::default() }),
+        exit: Some(v1::Exit { reason: reason_code(&record.reason).to_owned(), ..Default::default() }),
         ended_at_unix_ms: record.ended_at_unix_ms,
         ..blank_report(key, state)
     }
 }
 
-/// The reason code: `start_failed` in `start_failed: cause`.
-fn code_of(reason: &str) -> &str {
+/// Returns the part before the colon, such as `start_failed` for `start_failed: cause`.
+fn reason_code(reason: &str) -> &str {
     reason.split_once(':').map_or(reason, |(code, _)| code)
 }
 
@@ -273,7 +294,7 @@ fn write_record(dir: &Path, record: &Unstarted) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-fn cause(error: &io::Error, what: &str) -> String {
+fn describe_failure(error: &io::Error, what: &str) -> String {
     if is_no_space(error) {
         "disk_full: no space under the agent's data directory".into()
     } else {
@@ -297,12 +318,16 @@ mod tests {
     }
 
     #[test]
-    fn an_intent_is_a_directory_and_a_durable_index() {
+    fn recording_an_intent_creates_the_directory_and_saves_the_watermark() {
         let (_temp, mut ledger) = ledger();
-        let result = ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], seen: Epoch::new(1, 7) }]);
+        let result =
+            ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: Epoch::new(1, 7) }]);
         assert_eq!(result.events, vec![(key(5), RunnerEvent::IntentRecorded)]);
-        assert!(ledger.dir.runner(&key(5)).is_dir());
-        assert_eq!(WatermarkFile::open(ledger.dir.root()).unwrap().value().index, Epoch::new(1, 7));
+        assert!(ledger.dir.epoch_dir(&key(5)).is_dir());
+        assert_eq!(
+            WatermarkFile::open(ledger.dir.root()).unwrap().value().applied_position,
+            Epoch::new(1, 7)
+        );
     }
 
     #[test]
@@ -311,15 +336,18 @@ mod tests {
         // Removing the parent directory simulates a failing file system.
         let runners = ledger.dir.runners();
         std::fs::remove_dir(&runners).unwrap();
-        let result = ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], seen: Epoch::new(1, 7) }]);
+        let result =
+            ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: Epoch::new(1, 7) }]);
         assert!(matches!(result.events[..], [(_, RunnerEvent::IntentFailed { .. })]));
-        ledger.run(vec![Op::RecordIntents { keys: vec![], seen: Epoch::new(1, 9) }]);
-        assert_eq!(ledger.seen().index, Epoch::new(1, 4));
+        ledger.run(vec![Op::RecordIntents { keys: vec![], received_until: Epoch::new(1, 9) }]);
+        assert_eq!(ledger.saved_watermarks().applied_position, Epoch::new(1, 4));
         std::fs::create_dir(&runners).unwrap();
-        ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], seen: Epoch::new(1, 9) }]);
-        assert_eq!(ledger.seen().index, Epoch::new(1, 9));
+        ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: Epoch::new(1, 9) }]);
+        assert_eq!(ledger.saved_watermarks().applied_position, Epoch::new(1, 9));
     }
 
+    /// Rule P14 also says that a runner is `lost` if its host has seen the start request but does not list the runner. So the
+    /// watermark must not pass a request that has left no record on disk.
     #[test]
     fn p14_the_watermark_stays_below_an_end_that_is_not_recorded() {
         let (_temp, mut ledger) = ledger();
@@ -327,14 +355,14 @@ mod tests {
         std::fs::remove_dir(&runners).unwrap();
         let end_unstarted =
             Op::EndUnstarted { key: key(5), state: v1::RunnerState::Terminated, reason: "stopped".into() };
-        let seen = |index| Op::RecordIntents { keys: vec![], seen: Epoch::new(1, index) };
-        let result = ledger.run(vec![end_unstarted, seen(7)]);
-        // An agent that restarts now must be sent the start again, and treat it as new.
-        assert_eq!(ledger.seen().index, Epoch::new(1, 4));
+        let received_until = |index| Op::RecordIntents { keys: vec![], received_until: Epoch::new(1, index) };
+        let result = ledger.run(vec![end_unstarted, received_until(7)]);
+        // The watermark stays below epoch 5, so an agent that restarts now treats the request for that epoch as new.
+        assert_eq!(ledger.saved_watermarks().applied_position, Epoch::new(1, 4));
         std::fs::create_dir(&runners).unwrap();
         ledger.run(result.retries);
-        ledger.run(vec![seen(9)]);
-        assert_eq!(ledger.seen().index, Epoch::new(1, 9));
+        ledger.run(vec![received_until(9)]);
+        assert_eq!(ledger.saved_watermarks().applied_position, Epoch::new(1, 9));
     }
 
     #[test]

@@ -1,9 +1,15 @@
-//! The agent, `stratavore-agent`. One runs on each host, and starts and stops runners as the cluster requests. A runner is one
-//! command on a host. The agent depends on the wire protocol (`proto`) and knows nothing of the replicated state.
+//! The host agent, `stratavore-agent`. This daemon runs on each host, where it starts and stops runners at the cluster's request.
+//! A *runner* is a command that the cluster runs, such as a shell or a coding agent (Claude Code and its like). This crate
+//! depends on the wire protocol (`stratavore_proto`), but knows nothing of the cluster's replicated state.
 //!
-//! It has three main parts. A [`shim`] is a process that owns one runner's terminal and outlives the agent. [`runner`] starts shims,
-//! reconnects to them and sends them requests. [`supervisor`] decides what to start and stop, without any I/O. The other modules
-//! connect these three parts to the disk and the network, and [`sessions`] manages the files of coding-agent sessions.
+//! The crate has three main modules:
+//!
+//! - [`shim`] implements the *shim*, a process that owns one runner's terminal and outlives the host agent.
+//! - [`runner`] starts shims, reconnects to them and sends them requests.
+//! - [`supervisor`] decides what to start and stop, without any I/O.
+//!
+//! [`sessions`] manages the files of coding-agent sessions. The remaining modules connect the main modules to the disk and the
+//! network.
 
 mod account;
 mod adopt;

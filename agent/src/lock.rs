@@ -8,13 +8,14 @@ use std::path::Path;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
-/// Locks the file at `path`, creating it if it is missing; `None` while another process holds the lock.
+/// Locks the file at `path`, creating it if it is missing. Returns the open file, or `None` if another process holds the lock.
 ///
 /// # Errors
-/// File system errors.
-pub(crate) fn take(path: &Path) -> io::Result<Option<File>> {
-    let file = match open(path) {
-        // The lock must be available on a read-only file system too, so that the runners can still be stopped.
+/// Fails if the file cannot be opened, or cannot be locked for any other reason.
+pub(crate) fn try_acquire(path: &Path) -> io::Result<Option<File>> {
+    let file = match open_or_create(path) {
+        // Locking must work on a read-only file system too. The host agent (this daemon) needs locks in order to stop the
+        // commands that it has started, and it must be able to do so after a disk has become read-only.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => open_read_only(path)?,
         other => other?,
     };
@@ -25,11 +26,12 @@ pub(crate) fn take(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_or_create(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Opens the lock file without creating it. If it does not exist, the lock has never been taken, and its directory is opened instead.
+/// Opens the lock file on a read-only file system. If the file does not exist, it cannot be created, and no process holds a lock
+/// on it. The parent directory is then opened instead, so that the caller has something to lock.
 fn open_read_only(path: &Path) -> io::Result<File> {
     match (File::open(path), path.parent()) {
         (Err(error), Some(dir)) if error.kind() == io::ErrorKind::NotFound => File::open(dir),

@@ -1,39 +1,44 @@
-//! `stratavore-agent` supervises the runners of one host. The same executable also runs as the agent's helper processes, which its first
-//! argument selects:
+//! `stratavore-agent` is the host agent: the daemon that supervises the runners of one host. A runner is one command that the
+//! cluster runs. The same executable also serves as several helper processes. The first command-line argument selects the
+//! helper:
 //!
-//! - A *shim* owns one runner's terminal and outlives the agent. The *zygote* forks the shims.
-//! - The *entry points* start the program of a coding session, or a command of `stratavore exec`.
-//! - The *hook* is what a coding agent calls to pass on a question for a person.
-//! - The *proxy* forwards the runners' requests to a model provider.
-//! - A *worker* accesses the files of a runner that has a Unix account of its own.
+//! - A *shim* owns one runner's terminal, and keeps running if the host agent exits.
+//! - The *zygote* is a small process that forks the shims.
+//! - One *entry point* starts the coding agent (such as Claude Code) of a session, which is one conversation with that agent.
+//!   Another entry point serves `stratavore exec`, which runs a user's command in a session's working directory.
+//! - The *hook* is run by a coding agent that has a question for a person. It passes the question on to the cluster.
+//! - The *proxy* forwards the runners' requests to the provider of an AI model.
+//! - A *worker* reads and writes a runner's files for the host agent, if that runner runs under a separate Unix account.
 
 use std::process::ExitCode;
 
 use stratavore_agent::sessions::{entrypoint, proxy, worker};
 
 fn main() -> ExitCode {
-    // The helpers are selected before anything is set up, because a shim must have one thread, and no runtime, log or argument parser.
+    // Select the helper before any setup: a shim must stay single-threaded, and must not start an async runtime, a logger or an
+    // argument parser.
     let command = std::env::args_os().nth(1).unwrap_or_default();
     if command == "shim" {
         stratavore_agent::shim::main();
     }
-    if command == stratavore_agent::shim::zygote::ARGUMENT {
+    if command == stratavore_agent::shim::zygote::SUBCOMMAND {
         stratavore_agent::shim::zygote::main();
     }
     if command == entrypoint::SESSION {
-        return entrypoint::session();
+        return entrypoint::run_session();
     }
-    if command == stratavore_adapter::questions::HOOK {
-        stratavore_adapter::questions::hook(&Vec::from_iter(std::env::args_os().skip(2)));
+    if command == stratavore_adapter::questions::HOOK_SUBCOMMAND {
+        stratavore_adapter::questions::run_hook(&Vec::from_iter(std::env::args_os().skip(2)));
         return ExitCode::SUCCESS;
     }
-    if command == proxy::ARGUMENT {
+    if command == proxy::SUBCOMMAND {
         return proxy::main();
     }
+    // *Isolated* means that the user's command runs under a different Unix account than the host agent.
     if command == entrypoint::EXEC || command == entrypoint::EXEC_ISOLATED {
-        return entrypoint::exec(command == entrypoint::EXEC_ISOLATED);
+        return entrypoint::exec_user_command(command == entrypoint::EXEC_ISOLATED);
     }
-    if command == worker::ARGUMENT {
+    if command == worker::SUBCOMMAND {
         return worker::main();
     }
     stratavore_agent::main()

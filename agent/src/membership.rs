@@ -1,8 +1,9 @@
-//! The files that say which cluster this host belongs to (`agent.json`) and which nodes it may connect to (`trust.json`, the *trust
-//! bundle*).
+//! The files that say which cluster this host belongs to (`agent.json`) and which nodes it is allowed to connect to
+//! (`trust.json`, the *trust bundle*).
 //!
-//! A *gateway* is a node that accepts agents' connections, and a *welcome* is the message with which it accepts one. The cluster's
-//! *incarnation* is a number that each restore or forced recovery raises.
+//! The host agent is the daemon on this host, and the nodes are the cluster's servers. A *gateway* is a node that accepts
+//! connections from host agents, and a *welcome* is the message with which it accepts a connection. The cluster's *incarnation*
+//! is a number that rises whenever the cluster is restored from a backup, or is recovered by force after it has lost its quorum.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,7 +16,7 @@ use stratavore_proto::v1;
 
 use crate::data_dir::DataDir;
 
-/// The contents of `agent.json`, which is written as the last step of a join.
+/// The contents of `agent.json`, which is written as the last step when the host joins a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Membership {
@@ -23,14 +24,14 @@ pub(crate) struct Membership {
     pub(crate) name: String,
     pub(crate) cluster_id: String,
     pub(crate) incarnation: u64,
-    /// The host's capacity for runners.
+    /// The host's capacity for runners, the commands that the cluster runs. By default each runner takes one slot.
     pub(crate) slots: u32,
     pub(crate) labels: BTreeMap<String, String>,
-    /// The gateways that the join returned.
+    /// The gateways that the cluster named when the host joined.
     pub(crate) nodes: Vec<Gateway>,
 }
 
-/// One node that serves agents.
+/// One node that accepts connections from host agents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Gateway {
@@ -39,13 +40,13 @@ pub(crate) struct Gateway {
     pub(crate) quic: String,
 }
 
-/// The contents of `trust.json`: the nodes and keys that a gateway sent last (rule P18 in docs/protocol.md). Without this file the
-/// agent accepts any node that the cluster's CA has certified.
+/// The trust bundle: the latest list of nodes and their public keys that a gateway has sent (rule P18 in docs/protocol.md).
+/// Without `trust.json` the host agent accepts any node that the cluster's CA has certified.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Trust {
+pub(crate) struct TrustBundle {
     pub(crate) nodes: Vec<Gateway>,
-    /// Key hashes of registered nodes, in base32.
+    /// The hashes of the public keys of the cluster's nodes, in base32.
     pub(crate) trusted: Vec<String>,
     /// The incarnation that this host last connected to; 0 before the first connection (rule P1).
     #[serde(default)]
@@ -56,7 +57,8 @@ pub(crate) struct Trust {
 }
 
 /// The advice shown for a data directory that cannot be used.
-pub(crate) const JOIN_FIRST: &str = "check --data-dir, or join a cluster with `stratavore-agent join --data-dir DIR --server HOST:50054 --token-file F`";
+pub(crate) const JOIN_ADVICE: &str = "check --data-dir, or join a cluster with `stratavore-agent join --data-dir DIR \
+    --server HOST:50054 --token-file F`";
 
 /// Why a file of the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +66,7 @@ pub(crate) enum MembershipError {
     #[error("{dir} belongs to no cluster yet")]
     Missing { dir: String },
     #[error("{dir} belongs to a node, not to an agent")]
-    OfNode { dir: String },
+    BelongsToNode { dir: String },
     #[error("{path} is not in the expected format: {source}")]
     Malformed { path: String, source: serde_json::Error },
     #[error("cannot use {path}")]
@@ -74,25 +76,25 @@ pub(crate) enum MembershipError {
 }
 
 impl Gateway {
-    /// Those of `nodes` that serve agents.
-    pub(crate) fn of_nodes(nodes: &[v1::NodeAddress]) -> Vec<Self> {
+    /// Returns the gateways among `nodes`, which are the nodes with a QUIC address.
+    pub(crate) fn from_nodes(nodes: &[v1::NodeAddress]) -> Vec<Self> {
         let serving = nodes.iter().filter(|node| !node.quic.is_empty());
         serving.map(|node| Self { id: node.id, quic: node.quic.clone() }).collect()
     }
 }
 
 impl Membership {
-    /// `None` while the host belongs to no cluster.
-    pub(crate) fn find(dir: &DataDir) -> Result<Option<Self>, MembershipError> {
+    /// Returns `None` while the host belongs to no cluster.
+    pub(crate) fn load_if_joined(dir: &DataDir) -> Result<Option<Self>, MembershipError> {
         read_json(&dir.agent_json())
     }
 
     pub(crate) fn load(dir: &DataDir) -> Result<Self, MembershipError> {
-        Self::find(dir)?.ok_or_else(|| {
+        Self::load_if_joined(dir)?.ok_or_else(|| {
             let dir_text = dir.root().display().to_string();
             let belongs_to_node = dir.root().join("node.json").exists();
             if belongs_to_node {
-                MembershipError::OfNode { dir: dir_text }
+                MembershipError::BelongsToNode { dir: dir_text }
             } else {
                 MembershipError::Missing { dir: dir_text }
             }
@@ -104,24 +106,27 @@ impl Membership {
     }
 }
 
-impl Trust {
-    /// The stored bundle, or else [`Self::first`].
+impl TrustBundle {
+    /// Returns the stored bundle, or [`Self::initial`] if there is none.
     pub(crate) fn load(dir: &DataDir, membership: &Membership) -> Result<Self, MembershipError> {
         let stored = read_json(&dir.trust_json())?;
-        Ok(stored.unwrap_or_else(|| Self::first(membership)))
+        Ok(stored.unwrap_or_else(|| Self::initial(membership)))
     }
 
-    /// The initial bundle, with the nodes that the join returned. Each host orders them differently, so that hosts spread over the
-    /// nodes until a welcome assigns an order.
-    pub(crate) fn first(membership: &Membership) -> Self {
+    /// The bundle that is used until the first welcome, with the gateways from `agent.json`. Each host tries them in a different
+    /// order, which spreads the hosts over the nodes. A welcome then replaces the list and its order.
+    pub(crate) fn initial(membership: &Membership) -> Self {
         Self { nodes: rendezvous_order(&membership.host_id, &membership.nodes), ..Self::default() }
     }
 
-    /// Returns the bundle with the nodes and keys that a gateway has sent. An empty list keeps the known values.
-    pub(crate) fn updated(&self, nodes: &[v1::NodeAddress], trusted: &[v1::TrustedNode]) -> Self {
-        let nodes = Gateway::of_nodes(nodes);
-        let trusted: Vec<String> =
-            trusted.iter().filter_map(|node| spki(&node.spki_sha256)).map(|hash| hash.to_string()).collect();
+    /// Returns a copy with the nodes and keys that a gateway has sent. If either list is empty, the copy keeps the previous list.
+    pub(crate) fn with_nodes_and_keys(&self, nodes: &[v1::NodeAddress], trusted: &[v1::TrustedNode]) -> Self {
+        let nodes = Gateway::from_nodes(nodes);
+        let trusted: Vec<String> = trusted
+            .iter()
+            .filter_map(|node| parse_key_hash(&node.spki_sha256))
+            .map(|hash| hash.to_string())
+            .collect();
         Self {
             nodes: if nodes.is_empty() { self.nodes.clone() } else { nodes },
             trusted: if trusted.is_empty() { self.trusted.clone() } else { trusted },
@@ -130,24 +135,28 @@ impl Trust {
     }
 
     /// Returns the bundle with the incarnation, nodes and keys of an accepted welcome.
-    pub(crate) fn welcomed(&self, welcome: &v1::Welcome) -> Self {
+    pub(crate) fn with_welcome(&self, welcome: &v1::Welcome) -> Self {
         let nonce = data_encoding::HEXLOWER.encode(&welcome.incarnation_nonce);
-        Self { incarnation: welcome.incarnation, nonce, ..self.updated(&welcome.nodes, &welcome.trusted) }
+        Self {
+            incarnation: welcome.incarnation,
+            nonce,
+            ..self.with_nodes_and_keys(&welcome.nodes, &welcome.trusted)
+        }
     }
 
-    /// Checks that the welcome is not from a second restore of the same backup, which has the same incarnation number but another nonce
-    /// (rule P1).
+    /// Checks that the welcome does not come from a twin of this host's cluster. Restoring the same backup twice creates two
+    /// clusters with the same incarnation number but different nonces (rule P1).
     ///
     /// # Errors
-    /// A message that the node belongs to the other restore.
+    /// Returns a message for the operator if the node belongs to the other cluster.
     pub(crate) fn check_incarnation(&self, welcome: &v1::Welcome) -> Result<(), String> {
         let nonce = data_encoding::HEXLOWER.encode(&welcome.incarnation_nonce);
         if welcome.incarnation != self.incarnation || self.nonce.is_empty() || nonce == self.nonce {
             return Ok(());
         }
         Err(format!(
-            "the node belongs to a different incarnation {} from the one this host follows: the same backup was restored \
-             twice; stop one of the two, or run `stratavore-agent trust` to change to this one",
+            "the node belongs to a different cluster than this host, although both have incarnation {}: the same backup was \
+             restored twice; stop one of the two clusters, or run `stratavore-agent trust` to switch to the node's cluster",
             welcome.incarnation
         ))
     }
@@ -156,7 +165,7 @@ impl Trust {
         write_json(&dir.trust_json(), self)
     }
 
-    /// The keys of the trusted nodes; `None` until a gateway has sent them.
+    /// The hashes of the trusted nodes' public keys; `None` until a gateway has sent them.
     pub(crate) fn keys(&self) -> Option<Vec<SpkiHash>> {
         let keys: Vec<SpkiHash> = self.trusted.iter().filter_map(|text| text.parse().ok()).collect();
         (!keys.is_empty()).then_some(keys)
@@ -164,7 +173,7 @@ impl Trust {
 }
 
 /// Reads the SHA-256 hash of a public key; `None` if the length is wrong.
-fn spki(bytes: &[u8]) -> Option<SpkiHash> {
+fn parse_key_hash(bytes: &[u8]) -> Option<SpkiHash> {
     <[u8; 32]>::try_from(bytes).ok().map(SpkiHash)
 }
 
@@ -188,11 +197,11 @@ fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), MembershipErro
 /// Orders the nodes for this host by rendezvous hashing, which spreads hosts evenly and always gives a host the same order.
 fn rendezvous_order(host_id: &str, nodes: &[Gateway]) -> Vec<Gateway> {
     let mut order: Vec<Gateway> = nodes.to_vec();
-    order.sort_by_key(|node| (std::cmp::Reverse(weight(host_id, node.id)), node.id));
+    order.sort_by_key(|node| (std::cmp::Reverse(rendezvous_weight(host_id, node.id)), node.id));
     order
 }
 
-fn weight(host_id: &str, node: u64) -> u64 {
+fn rendezvous_weight(host_id: &str, node: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     (host_id, node).hash(&mut hasher);
     hasher.finish()
@@ -212,14 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn a_welcome_without_lists_keeps_the_bundle() {
-        let old = Trust {
+    fn empty_lists_of_nodes_and_keys_leave_the_bundle_unchanged() {
+        let old = TrustBundle {
             nodes: vec![Gateway { id: 1, quic: "a:1".into() }],
             trusted: vec![SpkiHash([7; 32]).to_string()],
-            ..Trust::default()
+            ..TrustBundle::default()
         };
-        assert_eq!(old.updated(&[], &[]), old);
-        let new = old.updated(&[], &[v1::TrustedNode { id: 2, spki_sha256: vec![9; 32].into() }]);
+        assert_eq!(old.with_nodes_and_keys(&[], &[]), old);
+        let new = old.with_nodes_and_keys(&[], &[v1::TrustedNode { id: 2, spki_sha256: vec![9; 32].into() }]);
         assert_eq!(new.keys(), Some(vec![SpkiHash([9; 32])]));
     }
 
@@ -230,15 +239,15 @@ mod tests {
             incarnation_nonce: vec![nonce; 16].into(),
             ..Default::default()
         };
-        let followed = Trust::default().welcomed(&welcome(2, 7));
-        assert_eq!(followed.check_incarnation(&welcome(2, 7)), Ok(()));
-        assert_eq!(followed.check_incarnation(&welcome(3, 8)), Ok(()), "a later one has its own");
-        let refused = followed.check_incarnation(&welcome(2, 8)).unwrap_err();
-        assert!(refused.contains("restored twice"), "{refused}");
+        let bundle = TrustBundle::default().with_welcome(&welcome(2, 7));
+        assert_eq!(bundle.check_incarnation(&welcome(2, 7)), Ok(()));
+        assert_eq!(bundle.check_incarnation(&welcome(3, 8)), Ok(()), "a later incarnation has its own nonce");
+        let error = bundle.check_incarnation(&welcome(2, 8)).unwrap_err();
+        assert!(error.contains("restored twice"), "{error}");
         assert_eq!(
-            Trust::default().check_incarnation(&welcome(2, 8)),
+            TrustBundle::default().check_incarnation(&welcome(2, 8)),
             Ok(()),
-            "the first incarnation is accepted"
+            "a host that has never connected accepts any incarnation"
         );
     }
 
@@ -248,14 +257,14 @@ mod tests {
 
     #[test]
     fn hosts_spread_evenly_and_keep_their_node_when_one_is_added() {
-        let mut hosts_of = [0_u32; 3];
+        let mut hosts_per_node = [0_u32; 3];
         for host in 0..3000 {
-            let first = rendezvous_order(&format!("host-{host}"), &nodes(3))[0].id;
-            hosts_of[usize::try_from(first).unwrap() - 1] += 1;
+            let first_of_three = rendezvous_order(&format!("host-{host}"), &nodes(3))[0].id;
+            hosts_per_node[usize::try_from(first_of_three).unwrap() - 1] += 1;
             // Adding a node moves only the hosts that go to the new one.
-            let grown = rendezvous_order(&format!("host-{host}"), &nodes(4))[0].id;
-            assert!(grown == first || grown == 4);
+            let first_of_four = rendezvous_order(&format!("host-{host}"), &nodes(4))[0].id;
+            assert!(first_of_four == first_of_three || first_of_four == 4);
         }
-        assert!(hosts_of.iter().all(|hosts| (800..1200).contains(hosts)), "{hosts_of:?}");
+        assert!(hosts_per_node.iter().all(|hosts| (800..1200).contains(hosts)), "{hosts_per_node:?}");
     }
 }

@@ -1,44 +1,50 @@
-//! Tracks the requested starts of runners whose *intent* could not be recorded yet. The intent is the runner's directory on disk, which
-//! the agent creates before it starts the runner. This module does no I/O.
+//! Tracks the starts whose *intent* could not be recorded yet. This module does no I/O.
 //!
-//! The agent keeps a *watermark* on disk: the highest Raft index for which every requested start has its directory. After a restart it
-//! refuses any start up to that index that it does not know, so that nothing runs twice. The watermark must therefore stay below every
-//! start that is tracked here, or that start would be forgotten (rules P2, P14 in docs/protocol.md).
+//! A *start* is the cluster's request that this host run a command, called a runner. The host agent records its intent to carry
+//! out a start by creating a directory for it on disk, before it runs the command.
+//!
+//! The agent also keeps a *watermark* on disk: a Raft log index up to which a directory has been created for every start. If such
+//! a start has no directory after the agent restarts, it might have run already, so the agent refuses it. The watermark must
+//! therefore stay below every start that is tracked here. Otherwise a tracked start would be refused although it never ran
+//! (rules P2, P14 in docs/protocol.md).
 
 use std::collections::BTreeSet;
 
 use crate::epoch::{Epoch, RunnerKey};
 use crate::supervisor::RunnerEvent;
 
-/// The reason given for a start that has its directory while an older one has none.
+/// The reason why a start cannot proceed although it has its directory.
 const OLDER_IS_MISSING: &str = "an older start has no directory yet";
 
-/// The requested starts that have no directory. A key names one start, and its `epoch` is the Raft index of the start's request.
+/// The starts whose intent is not recorded. A [`RunnerKey`] identifies one start, and its [`Epoch`] is the position in the Raft
+/// log at which the start was requested.
 #[derive(Debug, Clone, Default)]
 pub struct MissingIntents {
     missing: BTreeSet<RunnerKey>,
 }
 
 impl MissingIntents {
-    /// Records that the start's directory, or the exit record in it, cannot be created now.
+    /// Records that the start's directory cannot be created now. This is also used when a runner has ended without ever running,
+    /// and the file that says so cannot be written to the directory.
     pub fn mark_missing(&mut self, key: &RunnerKey) {
         self.missing.insert(key.clone());
     }
 
     /// Records that the start's directory exists, or is no longer needed.
-    pub fn resolve(&mut self, key: &RunnerKey) {
+    pub fn clear_missing(&mut self, key: &RunnerKey) {
         self.missing.remove(key);
     }
 
-    /// The highest watermark that may be written when the agent has received all requests up to index `seen`.
+    /// The highest watermark that is safe to write, given that the agent has received all starts up to `received_until`.
     #[must_use]
-    pub fn safe_watermark(&self, seen: Epoch) -> Epoch {
-        let below_missing = self.missing.iter().map(|key| key.epoch().before()).min();
-        below_missing.map_or(seen, |below| below.min(seen))
+    pub fn safe_watermark(&self, received_until: Epoch) -> Epoch {
+        let below_missing = self.missing.iter().map(|key| key.epoch().previous()).min();
+        below_missing.map_or(received_until, |below| below.min(received_until))
     }
 
-    /// Decides whether a start whose directory was just created may proceed. It may only if the watermark on disk has reached the
-    /// start's index. Otherwise the start counts as missing again.
+    /// Decides whether a start whose directory was just created can proceed. Its intent counts as recorded only once the
+    /// watermark on disk has reached the start's epoch. An older start without a directory can hold the watermark back. In that
+    /// case this start is marked as missing too, and `IntentFailed` is returned.
     pub fn on_directory_created(&mut self, key: &RunnerKey, watermark_on_disk: Epoch) -> RunnerEvent {
         if key.epoch() <= watermark_on_disk {
             return RunnerEvent::IntentRecorded;

@@ -1,5 +1,5 @@
-//! The entry point of `stratavore-agent`: parses the arguments, sets up logging and the runtime, runs the command and returns its exit
-//! code.
+//! The entry point of `stratavore-agent`, the host agent: the daemon that runs commands on one host for the cluster. This module
+//! parses the arguments, sets up logging and the runtime, runs the subcommand and returns its exit code.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -13,35 +13,38 @@ use crate::config::AgentConfig;
 use crate::failure::{Code, Failure};
 use crate::{join, run, stop, trust};
 
-/// The number of runtime threads. An agent mostly waits; with two, one slow task does not delay the rest, and more would only cost
-/// memory.
-const WORKERS: usize = 2;
+/// The number of tokio worker threads. Two threads keep one slow task from delaying the other tasks. More would only cost memory,
+/// because the agent mostly waits.
+const WORKER_THREADS: usize = 2;
 
-/// The most threads for blocking file I/O. The agent's own writes use one at a time, and few logs are read at once.
+/// The limit on threads for blocking file I/O. It is low, because the agent's own writes use only one thread at a time, and the
+/// output logs of only a few commands are read at once.
 const BLOCKING_THREADS_MAX: usize = 16;
 
-/// The fewest threads that the agent needs: the workers, one for logging and one for file I/O.
-const THREADS_MIN: usize = WORKERS + 2;
+/// The fewest threads that the agent needs: the worker threads, one thread for logging and one for file I/O.
+const THREADS_MIN: usize = WORKER_THREADS + 2;
 
-/// When root runs a command on another user's data directory, `owner::keeping` gives the new files to the owner of this file.
+/// The file in the data directory that holds the host's identity. If root runs a subcommand on another user's data directory,
+/// `owner::with_ownership_preserved` makes the owner of `agent.json` the owner of the new files too.
 const IDENTITY_FILE: &str = "agent.json";
 
-/// Runs the program with the process's arguments. The internal `shim` command is handled before this: see [`crate::shim`].
+/// Runs the program with the process's arguments. The same binary also runs helper processes, such as [`crate::shim`], which
+/// supervises one command. Their subcommands never get here, because `main.rs` dispatches them first.
 #[must_use]
 pub fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse_from(tilde::arguments()) {
+    let arguments = match Arguments::try_parse_from(tilde::expanded_arguments()) {
         Ok(arguments) => arguments,
         Err(error) => {
-            let _closed = error.print();
+            let _ignored_write_error = error.print();
             return if error.use_stderr() { ExitCode::from(Code::Usage as u8) } else { ExitCode::SUCCESS };
         }
     };
     match execute(arguments) {
         Ok(output) => {
             if !output.is_empty() {
-                let _closed = writeln!(std::io::stdout(), "{output}");
+                let _ignored_write_error = writeln!(std::io::stdout(), "{output}");
             }
-            // `finish` writes its argument as the last text of the log, and flushes the log.
+            // Flush the log output. The argument is a final message to write, and there is none on success.
             log::finish("");
             ExitCode::SUCCESS
         }
@@ -52,62 +55,69 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs the command, and returns the text to print on stdout.
+/// Runs the subcommand, and returns the text to print on stdout.
 fn execute(arguments: Arguments) -> Result<String, Failure> {
     let format = arguments.log_format;
     match arguments.command {
         Command::Version => Ok(format!("stratavore-agent {}", env!("CARGO_PKG_VERSION"))),
         Command::Join(args) => {
             init_quiet_log(format)?;
-            owner::keeping(&args.data_dir.clone(), IDENTITY_FILE, || block_on(join::join(args)))
+            owner::with_ownership_preserved(&args.data_dir.clone(), IDENTITY_FILE, || {
+                block_on(join::join(args))
+            })
         }
         Command::Stop(args) => {
             init_quiet_log(format)?;
-            owner::keeping(&args.data_dir.clone(), IDENTITY_FILE, || block_on(stop::stop(args)))
+            owner::with_ownership_preserved(&args.data_dir.clone(), IDENTITY_FILE, || {
+                block_on(stop::stop(args))
+            })
         }
         Command::Trust(args) => {
             init_quiet_log(format)?;
-            owner::keeping(&args.data_dir, IDENTITY_FILE, || trust::trust(&args))
+            owner::with_ownership_preserved(&args.data_dir, IDENTITY_FILE, || trust::trust(&args))
         }
         Command::Run(args) => {
-            let dir = join::data_dir(&args.data_dir)?;
+            let dir = join::resolve_data_dir(&args.data_dir)?;
             let config = configure(&args, format)?;
             block_on(run::run(dir, config)).map(|()| String::new())
         }
     }
 }
 
-/// Sets up logging for the interactive commands, which log only warnings and errors.
+/// Sets up logging for the interactive subcommands, which log only warnings and errors.
 fn init_quiet_log(format: Option<LogFormat>) -> Result<(), Failure> {
     let options = LogOptions { format: format.unwrap_or_default(), level: "warn".into() };
-    threads::check_room::<Code>(THREADS_MIN)?;
-    log::init(&options).map_err(|error| Failure::of(Code::Usage, &error, ""))
+    threads::check_can_spawn::<Code>(THREADS_MIN)?;
+    log::init(&options).map_err(|error| Failure::from_error(Code::Usage, &error, ""))
 }
 
-/// Loads the configuration of the `run` command, and sets up logging from it.
+/// Loads the configuration of the `run` subcommand, and sets up logging from it.
 fn configure(args: &Run, format: Option<LogFormat>) -> Result<AgentConfig, Failure> {
     let sources = Sources::new(args.config.clone()).flag("--log-format", "log.format", format);
     let loaded = stratavore_settings::load::<AgentConfig>(sources).map_err(|error| {
         Failure::new(
             Code::Usage,
             "the configuration is not valid",
-            stratavore_settings::chain(&error),
-            "correct it, or leave it out: defaults suffice",
+            stratavore_settings::format_error_chain(&error),
+            "correct the setting, or remove it to use the default",
         )
     })?;
-    threads::check_room::<Code>(THREADS_MIN)?;
-    log::init(&loaded.value.log).map_err(|error| Failure::of(Code::Usage, &error, "correct log.level"))?;
+    threads::check_can_spawn::<Code>(THREADS_MIN)?;
+    log::init(&loaded.value.log)
+        .map_err(|error| Failure::from_error(Code::Usage, &error, "correct log.level"))?;
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(loaded.value)
 }
 
 fn block_on<T>(task: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(WORKERS)
+        .worker_threads(WORKER_THREADS)
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .enable_all()
         .build()
-        .map_err(|error| Failure::of(Code::Generic, &error, "raise the limit of threads and open files"))?;
+        .map_err(|error| {
+            Failure::from_error(Code::Generic, &error, "raise the limit of threads and open files")
+        })?;
     let result = runtime.block_on(task);
     // A blocking call into a hung disk must not keep the process from exiting.
     runtime.shutdown_background();

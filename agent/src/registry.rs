@@ -1,5 +1,7 @@
-//! The connections to all reachable shims. A *shim* is the process that owns one runner's terminal and outlives the agent. The tasks
-//! that supervise runners add and remove connections; the tasks that serve users' requests look them up.
+//! The host agent's connections to all reachable shims. A *runner* is a command that the cluster runs. Its *shim* is the process
+//! that owns the runner's terminal and outlives the host agent.
+//!
+//! The tasks that supervise runners add and remove connections; the tasks that serve users' requests look them up.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,8 +22,8 @@ impl Registry {
         Self { dir, clients: Mutex::new(BTreeMap::new()) }
     }
 
-    /// The agent's data directory.
-    pub(crate) fn dir(&self) -> &DataDir {
+    /// The host agent's data directory.
+    pub(crate) fn data_dir(&self) -> &DataDir {
         &self.dir
     }
 
@@ -37,7 +39,7 @@ impl Registry {
         self.lock().get(key).cloned()
     }
 
-    pub(crate) fn all(&self) -> Vec<(RunnerKey, Client)> {
+    pub(crate) fn shim_clients(&self) -> Vec<(RunnerKey, Client)> {
         self.lock().iter().map(|(key, client)| (key.clone(), client.clone())).collect()
     }
 

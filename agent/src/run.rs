@@ -1,12 +1,15 @@
-//! The `run` command: opens the data directory, takes over the runners that are already running, and starts the agent's tasks. The main
-//! two are the [`Shell`], which starts and stops runners, and the [`Link`], which keeps a connection to a node.
+//! The `run` command of the host agent, the daemon that runs the cluster's commands (*runners*) on this machine. `run` opens the
+//! data directory, adopts the runners that an earlier agent process left running, and starts the agent's tasks.
+//!
+//! There are two main tasks. The [`Link`] keeps a connection to a node of the cluster. The [`Shell`] (not a command shell) is the
+//! I/O layer around the [`Core`]: the core decides which runners to start and stop, and the shell carries that out.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use stratavore_certs::{Credentials, Identity as CertificateIdentity};
-use stratavore_settings::{chain, dirs};
+use stratavore_settings::{dirs, format_error_chain};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -15,103 +18,115 @@ use tracing::{info, warn};
 use crate::account::Accounts;
 use crate::adopt::adopt_all;
 use crate::config::AgentConfig;
-use crate::control::Control;
-use crate::data_dir::{DataDir, lock_host};
+use crate::control::ControlServer;
+use crate::data_dir::{DataDir, lock_socket_dir};
 use crate::failure::{Code, Failure};
-use crate::host_memory::{Gauge, protect_agent};
+use crate::host_memory::{MemoryGauge, protect_agent_from_oom_killer};
 use crate::ledger::Ledger;
 use crate::link::{self, Link};
-use crate::membership::{JOIN_FIRST, Membership, Trust};
+use crate::membership::{JOIN_ADVICE, Membership, TrustBundle};
 use crate::registry::Registry;
-use crate::runner::Host;
+use crate::runner::HostCapabilities;
 use crate::sessions::{self, Sessions};
 use crate::shell::{self, Ending, Shell};
-use crate::sockets::{launcher, socket_dir};
+use crate::sockets::{build_launcher, socket_dir};
 use crate::supervisor::{Core, FailoverRequest, HaltCause, Identity};
 use crate::{host, retention, systemd};
 
-/// The limit of open files to ask for: one for each runner, and some for attached clients. The usual soft limit of 1024 would allow
-/// only about 1000 runners.
-const OPEN_FILES: u64 = 65_536;
+/// The limit on open files that the agent asks for. It needs one file descriptor for each runner, and some for clients that are
+/// attached to the runners' terminals. The usual soft limit of 1024 would allow only about 1000 runners.
+const OPEN_FILES_LIMIT: u64 = 65_536;
 
-/// The capacity of the queue of requests to fail over to another node: one is enough.
+/// The capacity of the queue through which the shell asks the link to switch to another node. While one request is waiting,
+/// further requests would add nothing, and are dropped.
 const FAILOVER_REQUESTS_MAX: usize = 1;
 
-/// Runs the agent whose data directory is `dir` until a signal, a command or the cluster ends it.
+/// Runs the agent with the data directory `dir`. It exits on a signal, on `stratavore-agent stop`, or when the cluster removes
+/// this host.
 pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure> {
-    let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
-    let _lock = dir.lock().map_err(|error| error.failure())?;
-    let credentials = credentials(&dir, &membership)?;
-    raise_open_files();
-    // This makes the kernel's OOM killer prefer other processes to the agent.
-    protect_agent();
+    // The membership is the content of agent.json, which was written when this host joined the cluster.
+    let membership =
+        Membership::load(&dir).map_err(|error| Failure::from_error(Code::Usage, &error, JOIN_ADVICE))?;
+    let _data_dir_lock = dir.lock().map_err(|error| error.to_failure())?;
+    let credentials = load_credentials(&dir, &membership)?;
+    raise_open_files_limit();
+    // This makes the kernel's OOM killer kill runners before it kills the agent.
+    protect_agent_from_oom_killer();
     let exit = CancellationToken::new();
     watch_signals(exit.clone())?;
+    // This warns if the agent's systemd unit is set up so that stopping it would also kill the runners.
     tokio::task::spawn_blocking(systemd::warn_about_kill_mode);
 
-    // `sockets` is the directory for this host's Unix sockets. The control socket is how `stratavore-agent stop` reaches the agent.
-    let sockets = socket_dir(&dir, &membership)?;
-    let _host_lock = lock_host(&sockets).map_err(|error| error.failure())?;
-    let control = Control::bind(&[dir.root(), &sockets])
-        .map_err(|error| Failure::of(Code::Generic, &error, format!("check {}", sockets.display())))?;
+    let sockets_path = socket_dir(&dir, &membership)?;
+    let _socket_dir_lock = lock_socket_dir(&sockets_path).map_err(|error| error.to_failure())?;
+    // Commands such as `stratavore-agent stop` reach the agent through the control socket.
+    let control = ControlServer::bind(&[dir.root(), &sockets_path]).map_err(|error| {
+        Failure::from_error(Code::Generic, &error, format!("check {}", sockets_path.display()))
+    })?;
     let (failover_requests, failover_receiver) = mpsc::channel(FAILOVER_REQUESTS_MAX);
-    let parts = build_shell_parts(&dir, &membership, &config, sockets, failover_requests).await?;
+    let parts = build_shell_parts(&dir, &membership, &config, sockets_path, failover_requests).await?;
     let sessions = Arc::clone(&parts.sessions);
-    // The trust bundle says which nodes this agent accepts.
-    let trust = Trust::load(&dir, &membership).unwrap_or_else(|error| {
+    // The trust bundle lists the addresses and keys of the nodes that this agent is willing to connect to.
+    let trust = TrustBundle::load(&dir, &membership).unwrap_or_else(|error| {
         warn!(
-            error = chain(&error),
-            "the trust bundle is unusable; any node of the cluster's CA is accepted until a new one comes"
+            error = format_error_chain(&error),
+            "the trust bundle is unusable; until a new bundle arrives, any node certified by the cluster's CA is accepted"
         );
-        Trust::first(&membership)
+        TrustBundle::initial(&membership)
     });
     let (shell, shell_inputs, shell_receiver) = Shell::new(parts);
     let link = Link::new(link::LinkParts {
         dir: dir.clone(),
         credentials: Arc::new(credentials),
         trust,
+        // Whether the UDP socket uses generic segmentation offload.
         gso: config.agent.udp_gso,
         inputs: shell_inputs.clone(),
         sessions: Arc::clone(&sessions),
         failover_requests: failover_receiver,
     });
-    control.run(&shell_inputs, &exit);
+    control.spawn_tasks(&shell_inputs, &exit);
     // This task removes the old directories and logs of ended runners.
-    tokio::spawn(retention::run(dir.clone(), retention::Limits::of(&config.agent), shell_inputs.clone()));
-    let quit_link = CancellationToken::new();
-    let link_task = tokio::spawn(link.run(quit_link.clone()));
+    tokio::spawn(retention::run(
+        dir.clone(),
+        retention::Limits::from_config(&config.agent),
+        shell_inputs.clone(),
+    ));
+    let stop_link = CancellationToken::new();
+    let link_task = tokio::spawn(link.run(stop_link.clone()));
     info!(host = membership.name, cluster = membership.cluster_id, dir = %dir.root().display(), "agent is up");
 
     let ending = shell.run(shell_receiver, exit).await;
-    if matches!(ending, Ending::Finished(HaltCause::HostStopped | HaltCause::HostShutdown)) {
-        // Wait a while for the last data of the sessions to be stored, which needs the link.
-        sessions.finish().await;
+    if matches!(ending, Ending::RunnersStopped(HaltCause::HostStopped | HaltCause::HostShutdown)) {
+        // The sessions (conversations of coding agents) upload their last data through the link, so wait for that before stopping
+        // the link. The wait has a time limit.
+        sessions.wait_for_uploads().await;
     }
-    quit_link.cancel();
+    stop_link.cancel();
     if link_task.await.is_err() {
-        warn!("the link ended badly");
+        warn!("the task that keeps the connection to a node panicked or was aborted");
     }
     exit_result(ending, &membership)
 }
 
-/// Logs why the agent exits. Only the host's removal from the cluster is a failure.
+/// Returns a failure if the agent exits because the cluster has removed this host. Otherwise logs why it exits, and returns `Ok`.
 fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
     match ending {
         Ending::RunnersKept => info!("exiting; runners keep running and are adopted at the next start"),
-        Ending::Finished(HaltCause::HostStopped | HaltCause::HostShutdown) => {
+        Ending::RunnersStopped(HaltCause::HostStopped | HaltCause::HostShutdown) => {
             info!("every runner is stopped; exiting")
         }
-        Ending::Finished(HaltCause::Removed) => {
+        Ending::RunnersStopped(HaltCause::Removed) => {
             let cause = format!(
                 "host {} was removed from cluster {}; its runners are stopped",
                 membership.name, membership.cluster_id
             );
-            let next = "to use this machine again, join with a new token and another --data-dir";
+            let advice = "to use this machine again, join with a new token and another --data-dir";
             return Err(Failure::new(
                 Code::Removed,
                 "this host no longer belongs to the cluster",
                 cause,
-                next,
+                advice,
             ));
         }
     }
@@ -119,57 +134,74 @@ fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
 }
 
 /// Loads the host's key and certificate, and checks that they belong to the host that `membership` names.
-fn credentials(dir: &DataDir, membership: &Membership) -> Result<Credentials, Failure> {
-    let next = "restore the files of pki/ or join again with a new token and another --data-dir";
-    let credentials =
-        Credentials::load(&dir.pki(), "host").map_err(|error| Failure::of(Code::Generic, &error, next))?;
+fn load_credentials(dir: &DataDir, membership: &Membership) -> Result<Credentials, Failure> {
+    let advice = "restore the files in pki/, or join again with a new token and another --data-dir";
+    let credentials = Credentials::load(&dir.pki(), "host")
+        .map_err(|error| Failure::from_error(Code::Generic, &error, advice))?;
     let expected =
         CertificateIdentity::Host { cluster: membership.cluster_id.clone(), id: membership.host_id.clone() };
     if *credentials.identity() == expected {
         Ok(credentials)
     } else {
-        let cause = format!("the certificate is for {}, agent.json says {expected}", credentials.identity());
-        Err(Failure::new(Code::Conflict, "the data directory mixes two identities", cause, next))
+        let cause =
+            format!("the certificate is for {}, but agent.json says {expected}", credentials.identity());
+        Err(Failure::new(Code::Conflict, "the data directory mixes two identities", cause, advice))
     }
 }
 
-/// Takes over the runners in the data directory and builds the supervisor's state ([`Core`]) from them. This happens before any
-/// node is dialled.
+/// Adopts the runners that are recorded in the data directory, and builds the [`Core`] and everything else that the shell needs.
+/// This happens before the agent connects to any node.
 async fn build_shell_parts(
     dir: &DataDir,
     membership: &Membership,
     config: &AgentConfig,
-    sockets: PathBuf,
+    sockets_path: PathBuf,
     failover_requests: mpsc::Sender<FailoverRequest>,
 ) -> Result<shell::ShellParts, Failure> {
-    let unusable = |error: std::io::Error| {
-        Failure::of(Code::Generic, &error, format!("check {} and the disk it is on", dir.root().display()))
+    let data_dir_failure = |error: std::io::Error| {
+        Failure::from_error(
+            Code::Generic,
+            &error,
+            format!("check {} and the disk it is on", dir.root().display()),
+        )
     };
-    let accounts = Accounts::new(&config.agent, membership, dir.root())?;
-    let authenticator = sessions::RunnerAuthenticator::open(dir, &membership.host_id).map_err(unusable)?;
-    // The ledger performs the agent's writes about runners. `ledger.seen()` says up to which Raft index it has recorded all starts.
-    let ledger = Ledger::open(dir.clone()).map_err(unusable)?;
-    let mut launcher = launcher(membership, sockets);
+    let unix_accounts = Accounts::new(&config.agent, membership, dir.root())?;
+    // The authenticator checks the identity of runners that call the agent through a local socket.
+    let authenticator =
+        sessions::RunnerAuthenticator::open(dir, &membership.host_id).map_err(data_dir_failure)?;
+    // The ledger writes the agent's records about runners to disk.
+    let ledger = Ledger::open(dir.clone()).map_err(data_dir_failure)?;
+    let mut launcher = build_launcher(membership, sockets_path);
+    // Runners are forked by a helper process, the zygote. If `runners_socket` is set, systemd runs the zygote as a service.
     if let Some(socket) = &config.agent.runners_socket {
-        launcher = launcher.in_service(socket.clone(), &dirs::host_scope(&membership.host_id));
+        launcher = launcher.with_zygote_service(socket.clone(), &dirs::host_scope(&membership.host_id));
     }
     launcher.warm_up().await;
-    // This describes the means that this host has to limit and kill the processes of runners.
-    let containment = launcher.host();
-    let session_features = sessions::features();
-    // The gauge measures the memory of the machine, and of the control groups of the agent and its runners.
-    let gauge = Gauge::new(Host::own_memory_group().as_deref().into_iter().chain(containment.memory_group()));
-    let facts = host::facts(
+    // `containment` describes how this host can limit and kill the processes of runners, for example with cgroups.
+    let containment = launcher.host_capabilities();
+    // Features are names for what this host supports, such as the coding agents that are installed.
+    let session_features = sessions::basic_features();
+    // The gauge measures the memory use of the machine, of the agent's cgroup and of the runners' cgroup.
+    let gauge = MemoryGauge::new(
+        HostCapabilities::own_memory_group().as_deref().into_iter().chain(containment.memory_group()),
+    );
+    // The facts are what the agent reports to the cluster about this host. Slots are the host's capacity for runners.
+    let facts = host::collect_facts(
         membership.slots,
         gauge.total(),
-        [containment.features(), accounts.features(), session_features.clone()].concat(),
-        containment.fence(),
+        [containment.features(), unix_accounts.host_features(), session_features.clone()].concat(),
+        containment.default_kill_mechanism(),
     );
+    // The registry holds the agent's connections to the running runners.
     let registry = Arc::new(Registry::new(dir.clone()));
-    let adopted = adopt_all(&launcher, &registry, ledger.seen()).await.map_err(unusable)?;
+    // The watermarks say how far the previous agent process got. For example, they hold the position in the Raft log up to which
+    // it has recorded the cluster's requests to start runners.
+    let adopted =
+        adopt_all(&launcher, &registry, ledger.saved_watermarks()).await.map_err(data_dir_failure)?;
     // A random id of this agent process.
     let mut instance = [0_u8; 16];
-    getrandom::fill(&mut instance).map_err(|error| unusable(std::io::Error::other(error.to_string())))?;
+    getrandom::fill(&mut instance)
+        .map_err(|error| data_dir_failure(std::io::Error::other(error.to_string())))?;
     let identity = Identity {
         host_id: membership.host_id.clone(),
         cluster_id: membership.cluster_id.clone(),
@@ -179,11 +211,12 @@ async fn build_shell_parts(
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     Ok(shell::ShellParts {
+        // These are the runners that could not be adopted yet. The shell keeps checking them.
         unresolved: adopted.unresolved,
         sessions: Sessions::start(
             Arc::clone(&registry),
             config.agent.clone(),
-            accounts,
+            unix_accounts,
             session_features,
             gauge,
             authenticator,
@@ -196,9 +229,9 @@ async fn build_shell_parts(
     })
 }
 
-fn raise_open_files() {
+fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);
-    let wanted = limit.maximum.map_or(OPEN_FILES, |maximum| maximum.min(OPEN_FILES));
+    let wanted = limit.maximum.map_or(OPEN_FILES_LIMIT, |maximum| maximum.min(OPEN_FILES_LIMIT));
     if limit.current.is_some_and(|current| current < wanted) {
         let raised = Rlimit { current: Some(wanted), maximum: limit.maximum };
         if let Err(error) = setrlimit(Resource::Nofile, raised) {
@@ -207,10 +240,10 @@ fn raise_open_files() {
     }
 }
 
-/// SIGTERM and SIGINT mean: exit, and leave runners running.
+/// Cancels `exit` on SIGTERM or SIGINT. The agent then exits and leaves its runners running.
 fn watch_signals(exit: CancellationToken) -> Result<(), Failure> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        let mut signals = signal(kind).map_err(|error| Failure::of(Code::Generic, &error, ""))?;
+        let mut signals = signal(kind).map_err(|error| Failure::from_error(Code::Generic, &error, ""))?;
         let exit = exit.clone();
         tokio::spawn(async move {
             if signals.recv().await.is_some() {

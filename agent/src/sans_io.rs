@@ -1,13 +1,18 @@
-//! Re-exports the parts of the agent's logic, besides [`crate::supervisor`], that need no I/O and no clock. The simulator in
-//! `chaos/sim` runs them in virtual time; the real agent calls the same code.
+//! Re-exports logic of the host agent (the `stratavore-agent` daemon) that needs no I/O and no clock. The simulator in
+//! `chaos/sim` runs this code in virtual time, and the real host agent runs the same code. The simulator also uses
+//! [`crate::supervisor`], which is public already.
 
+// Reconnecting to the cluster's nodes, and deciding when to switch to a restored copy of the cluster (a later *incarnation*).
 pub use crate::link::REDIAL_INTERVAL_MAX;
 pub use crate::link::followed::{may_switch_incarnation, proves_quorum};
+// Before the host agent starts a command, it records its *intent* on disk. This tracks the intents that could not be recorded.
 pub use crate::missing_intents::MissingIntents;
+// A *shim* is the process that owns a running command's terminal.
 pub use crate::runner::DeadShim;
+// `shell` is the host agent's I/O layer. A command's *deadline* is when it must be dead unless the host hears from the cluster.
 pub use crate::shell::connection_numbers::highest_used_connection;
-pub use crate::shell::deadlines::{Deadlines, WantedDeadline};
+pub use crate::shell::deadlines::{Deadlines, QueuedDeadline};
 pub use crate::shim::countdown::Countdown;
 pub use crate::shim::ended::ProcessExit;
-pub use crate::shim::state::{Outcome, State as ShimState};
+pub use crate::shim::state::{Outcome, RunnerReport as ShimState};
 pub use crate::shim::stop_sequence::{StopAction, StopSequence};

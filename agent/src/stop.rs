@@ -1,84 +1,90 @@
-//! The `stop` command: ends a running agent, and with `--runners` also every runner on this host. That works even if the agent is dead
-//! or no node is reachable, because the command then talks to the shims itself. A *shim* is the process that owns one runner's terminal
-//! and outlives the agent.
+//! The `stop` command ends a running host agent. With `--runners` it also stops every *runner*, that is, every command that this
+//! host runs for the cluster. Stopping the runners works even if the agent is dead or the cluster is unreachable, because `stop`
+//! can talk to the shims directly. A *shim* is the process that owns one runner's terminal and outlives the agent.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use stratavore_proto::v1;
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
-use crate::adopt::{Found, adopt_all, inspect};
+use crate::adopt::{DirectoryState, adopt_all, inspect};
 use crate::args;
 use crate::control::{self, Request};
-use crate::data_dir::{DataDir, Lock, LockError, lock_host};
+use crate::data_dir::{DataDir, Lock, LockError, lock_socket_dir};
 use crate::dismiss::dismiss;
 use crate::epoch::RunnerKey;
 use crate::failure::{Code, Failure};
-use crate::join::data_dir;
-use crate::membership::{JOIN_FIRST, Membership};
+use crate::join::resolve_data_dir;
+use crate::membership::{JOIN_ADVICE, Membership};
 use crate::registry::Registry;
 use crate::runner::{Client, ClientError, Launcher};
-use crate::sockets::{default_socket_dir, launcher, recorded_socket_dir};
+use crate::sockets::{build_launcher, default_socket_dir, recorded_socket_dir};
 use crate::supervisor::HaltCause;
 use crate::watermarks::Watermarks;
 
-/// Poll interval for the lock of an agent that is exiting.
+/// How often to check whether an exiting agent has released a lock.
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
-/// Delay before the request is repeated to an agent that has not answered.
+/// The delay before the stop request is sent again to an agent that has not exited yet.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The delay before the request is repeated after a socket error; the agent may exit on its own meanwhile.
+/// The delay before the stop request is sent again after a socket error. The wait ends early if the agent exits.
 const RETRY_DELAY_AFTER_ERROR: Duration = Duration::from_secs(5);
 
-/// Poll interval for a runner whose shim is starting or unreachable.
+/// Poll interval for a runner whose shim is starting or unresponsive.
 const SHIM_POLL: Duration = Duration::from_millis(200);
 
-/// How long an unreachable shim has to end its runner gracefully.
+/// How long an unresponsive shim is given to stop its runner after SIGTERM, before the shim gets SIGKILL.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Stops the agent of `args.data_dir`; returns a description of what was done.
+/// Stops the agent that uses the data directory `args.data_dir`, and returns a description of what was done.
 pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
-    let dir = data_dir(&args.data_dir)?;
-    let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
+    let dir = resolve_data_dir(&args.data_dir)?;
+    let membership =
+        Membership::load(&dir).map_err(|error| Failure::from_error(Code::Usage, &error, JOIN_ADVICE))?;
     let deadline = Instant::now() + args.timeout;
-    let sockets = recorded_socket_dir(&dir)
+    let socket_dir = recorded_socket_dir(&dir)
         .filter(|path| path.is_dir())
         .map_or_else(|| default_socket_dir(&membership), Ok)?;
-    let (request, cause) = match (args.runners, args.shutdown) {
+    // `--shutdown` says that the machine is shutting down, so runners that are allowed to move restart on other hosts.
+    // `halt_cause` gives the reason that is recorded for each stopped runner.
+    let (request, halt_cause) = match (args.runners, args.shutdown) {
         (false, _) => (Request::Exit, HaltCause::HostStopped),
         (true, false) => (Request::StopRunners, HaltCause::HostStopped),
         (true, true) => (Request::Shutdown, HaltCause::HostShutdown),
     };
-    // The functions that wait for a lock return `Err(None)` for a timeout.
-    let or_timeout = |failure: Option<Failure>| failure.unwrap_or_else(|| timeout_failure(&args));
-    let ending = timeout_at(deadline, end_agent(&dir, &sockets, request));
-    let _lock = ending.await.map_err(|_| or_timeout(None))?.map_err(or_timeout)?;
-    // This second lock is on the socket directory, which an agent on a copy of the data directory would use too.
-    let _host_lock = wait_for_lock(deadline, || lock_host(&sockets)).await.map_err(or_timeout)?;
+    // The functions that wait for a lock return `Err(None)` for a timeout. This closure turns that `None` into a `Failure`.
+    let failure_or_timeout = |failure: Option<Failure>| failure.unwrap_or_else(|| timeout_failure(&args));
+    let agent_exit = timeout_at(deadline, end_agent(&dir, &socket_dir, request));
+    let _data_dir_lock = agent_exit.await.map_err(|_| timeout_failure(&args))?.map_err(failure_or_timeout)?;
+    // Lock the socket directory too. An agent that runs on a copy of the data directory would not hold the first lock, but it
+    // would use the same socket directory.
+    let _socket_dir_lock =
+        wait_for_lock(deadline, || lock_socket_dir(&socket_dir)).await.map_err(failure_or_timeout)?;
     if !args.runners {
         return Ok("the agent has ended; its runners keep running".into());
     }
     // Stop the runners that the agent did not stop, for example because it was dead.
-    let ended = timeout_at(deadline, stop_remaining_runners(&dir, &membership, sockets, cause.reason()))
-        .await
-        .map_err(|_| or_timeout(None))??;
-    Ok(match ended {
+    let stopped_count =
+        timeout_at(deadline, stop_remaining_runners(&dir, &membership, socket_dir, halt_cause.reason()))
+            .await
+            .map_err(|_| timeout_failure(&args))??;
+    Ok(match stopped_count {
         0 => "the agent and its runners have ended".into(),
-        ended => format!("the agent had died; {ended} of its runners were stopped"),
+        count => format!("the agent had died; {count} of its runners were stopped"),
     })
 }
 
-/// Repeats the request until the agent has exited, and returns the lock on the data directory that the agent held. Repeating is needed
-/// because a starting agent holds its lock before it accepts requests.
-async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lock, Option<Failure>> {
+/// Repeats the request until the agent has exited, and returns the lock on the data directory that the agent held. Repeating is
+/// needed because a starting agent takes that lock before it can accept requests.
+async fn end_agent(dir: &DataDir, socket_dir: &Path, request: Request) -> Result<Lock, Option<Failure>> {
     loop {
-        let retry_at = match control::send_request(&[dir.root(), sockets], request).await {
+        let retry_at = match control::send_request(&[dir.root(), socket_dir], request).await {
             Ok(true) => {
                 info!("the agent has accepted the request");
                 Instant::now() + RETRY_DELAY
@@ -92,24 +98,24 @@ async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lo
         };
         match wait_for_lock(retry_at, || dir.lock()).await {
             Err(None) => {}
-            ended => return ended,
+            result => return result,
         }
     }
 }
 
 fn timeout_failure(args: &args::Stop) -> Failure {
     let cause = format!("not done within {}", humantime::format_duration(args.timeout));
-    let next = "run it again with a longer --timeout; the stop continues in the meantime";
+    let next = "run the command again with a longer --timeout; the stop continues in the meantime";
     Failure::new(Code::Timeout, "the agent or a runner has not ended yet", cause, next)
 }
 
-/// Retries `lock` until it succeeds. Returns `Err(None)` when the deadline has passed.
+/// Retries `try_lock` until it succeeds. Returns `Err(None)` when the deadline has passed.
 async fn wait_for_lock(
     deadline: Instant,
-    lock: impl Fn() -> Result<Lock, LockError>,
+    try_lock: impl Fn() -> Result<Lock, LockError>,
 ) -> Result<Lock, Option<Failure>> {
     loop {
-        match lock() {
+        match try_lock() {
             Ok(lock) => return Ok(lock),
             Err(LockError::Io { path, source }) => {
                 let what = format!("cannot lock {}", path.display());
@@ -126,37 +132,42 @@ async fn wait_for_lock(
     }
 }
 
-/// Stops every running shim of a data directory whose lock we hold; returns how many there were.
+/// Stops every runner of the data directory that is still running, and returns how many there were. The caller must hold the
+/// directory's lock.
 async fn stop_remaining_runners(
     dir: &DataDir,
     membership: &Membership,
-    sockets: PathBuf,
+    socket_dir: PathBuf,
     reason: &'static str,
 ) -> Result<usize, Failure> {
-    let launcher = launcher(membership, sockets);
+    // The launcher starts shims, and reconnects to running ones.
+    let launcher = build_launcher(membership, socket_dir);
     let registry = Arc::new(Registry::new(dir.clone()));
-    // Adopting connects to the running shims and puts the connections in the registry.
+    // `adopt_all` connects to the running shims and puts the connections in the registry. It lists a runner as `unresolved` if
+    // the shim is unresponsive or the runner's state is unknown. The watermarks say how far the last agent process had followed
+    // the cluster's instructions, which does not matter here.
     let adopted = adopt_all(&launcher, &registry, Watermarks::default())
         .await
-        .map_err(|error| Failure::of(Code::Generic, &error, "check the data directory"))?;
+        .map_err(|error| Failure::from_error(Code::Generic, &error, "check the data directory"))?;
     let mut tasks = JoinSet::new();
     let clients = registry.drain();
-    let running = clients.len() + adopted.unresolved.len();
+    let running_count = clients.len() + adopted.unresolved.len();
     for (key, client) in clients {
         tasks.spawn(stop_runner(launcher.clone(), dir.clone(), key, Some(client), reason));
     }
     for key in adopted.unresolved {
         tasks.spawn(stop_runner(launcher.clone(), dir.clone(), key, None, reason));
     }
-    while let Some(ended) = tasks.join_next().await {
-        if let Err(error) = ended {
+    while let Some(result) = tasks.join_next().await {
+        if let Err(error) = result {
             warn!(%error, "a runner could not be stopped");
         }
     }
-    Ok(running)
+    Ok(running_count)
 }
 
-/// Stops one runner and lets its shim exit. The exit record stays on disk, for the next agent to report to the cluster.
+/// Stops one runner and lets its shim exit. The record of how the runner ended stays on disk,
+/// and the agent reports it to the cluster after its next start.
 async fn stop_runner(
     launcher: Launcher,
     dir: DataDir,
@@ -169,23 +180,27 @@ async fn stop_runner(
         if let Some(client) = client.take() {
             match run_stop_sequence(client, reason).await {
                 Ok(()) | Err(ClientError::Gone) => {}
-                Err(error) => warn!(runner = %key, error = chain(&error), "the shim does not answer"),
+                Err(error) => {
+                    warn!(runner = %key, error = format_error_chain(&error), "the shim does not answer")
+                }
             }
         }
-        // `inspect` also kills the remaining processes of a dead shim.
+        // If the shim has died, `inspect` also kills the runner's remaining processes.
         match inspect(&launcher, &dir, &key).await {
-            Ok(Found::Live(reconnected, _)) => client = Some(reconnected),
-            Ok(Found::Unresponsive(_, cause)) => {
+            Ok(DirectoryState::Live(reconnected, _)) => client = Some(reconnected),
+            Ok(DirectoryState::Unresponsive(_, cause)) => {
                 let force =
                     signalled_at.is_some_and(|signalled_at| signalled_at.elapsed() > UNRESPONSIVE_TIMEOUT);
                 signalled_at.get_or_insert_with(Instant::now);
                 warn!(runner = %key, cause, force, "the shim does not respond, so it is sent a signal");
-                if let Err(error) = launcher.signal_shim(&dir.runner(&key), force) {
+                // A runner can be started several times. Each run is called an epoch and has its own directory, in which a file
+                // identifies the shim's process.
+                if let Err(error) = launcher.signal_shim(&dir.epoch_dir(&key), force) {
                     warn!(runner = %key, %error, "the runner's directory cannot be read");
                 }
                 tokio::time::sleep(SHIM_POLL).await;
             }
-            Ok(Found::Ended(_) | Found::NotStarted) => return,
+            Ok(DirectoryState::Ended(_) | DirectoryState::NotStarted) => return,
             Err(error) => {
                 warn!(runner = %key, error, "the state of the runner's directory cannot be determined yet");
                 tokio::time::sleep(SHIM_POLL).await;

@@ -1,31 +1,31 @@
-//! Checks the agent's systemd unit. By default systemd kills every process of a unit when it stops the unit, which would kill the
-//! runners whenever the agent is restarted.
+//! Checks the host agent's systemd unit. By default systemd kills every process of a unit when it stops the unit. That would kill
+//! the runners (the commands that the agent runs for the cluster) whenever the agent is restarted.
 
 use std::process::Command;
 
 use tracing::{debug, warn};
 
-/// Warns when the agent's unit would kill its runners on stop or restart. It blocks while it runs `systemctl`.
+/// Logs a warning if stopping or restarting the agent's unit would kill the runners. This function blocks while `systemctl` runs.
 pub(crate) fn warn_about_kill_mode() {
     // systemd sets this variable for the processes of a unit.
     if std::env::var_os("INVOCATION_ID").is_none() {
         return;
     }
     let cgroup = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let Some(unit) = unit_of(&cgroup) else { return };
-    let mode = kill_mode(unit);
+    let Some(unit) = service_of_cgroup(&cgroup) else { return };
+    let mode = query_kill_mode(unit);
     match mode.as_deref() {
         Some("process" | "none") => debug!(unit, "KillMode leaves runners alive"),
         Some(mode) => warn!(
             unit,
             kill_mode = mode,
-            "stopping or restarting this unit would kill every runner; set KillMode=process and Delegate=yes in it"
+            "stopping or restarting this unit would kill every runner; set KillMode=process and Delegate=yes in the unit file"
         ),
         None => debug!(unit, "systemd does not report the unit's KillMode"),
     }
 }
 
-fn kill_mode(unit: &str) -> Option<String> {
+fn query_kill_mode(unit: &str) -> Option<String> {
     let output =
         Command::new("systemctl").args(["show", "--property=KillMode", "--value", unit]).output().ok()?;
     let mode = String::from_utf8(output.stdout).ok()?.trim().to_owned();
@@ -33,7 +33,7 @@ fn kill_mode(unit: &str) -> Option<String> {
 }
 
 /// The innermost systemd service in `cgroup`, which is the text of a `/proc/PID/cgroup` file.
-pub(crate) fn unit_of(cgroup: &str) -> Option<&str> {
+pub(crate) fn service_of_cgroup(cgroup: &str) -> Option<&str> {
     cgroup.lines().filter_map(|line| line.rsplit('/').find(|part| part.ends_with(".service"))).next_back()
 }
 
@@ -43,8 +43,8 @@ mod tests {
 
     #[test]
     fn the_unit_is_the_innermost_service() {
-        let v2 = "0::/system.slice/stratavore-agent.service/agent\n";
-        assert_eq!(unit_of(v2), Some("stratavore-agent.service"));
-        assert_eq!(unit_of("0::/user.slice/session-1.scope\n"), None);
+        let cgroup_v2 = "0::/system.slice/stratavore-agent.service/agent\n";
+        assert_eq!(service_of_cgroup(cgroup_v2), Some("stratavore-agent.service"));
+        assert_eq!(service_of_cgroup("0::/user.slice/session-1.scope\n"), None);
     }
 }

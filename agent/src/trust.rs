@@ -1,53 +1,65 @@
-//! The `trust` command, with which this host's operator gives the agent new node addresses. It is needed when the cluster was restored
-//! at another address, or from a backup so old that this host knows none of its nodes.
+//! The `trust` command, with which this host's operator tells the host agent (the daemon on this host) where to find the
+//! cluster's servers, called nodes. The command is needed when the cluster was restored at another address, or from a backup so
+//! old that this host knows none of the nodes in it.
 //!
-//! On its next connection the agent accepts any node at those addresses that has a certificate from the CA. The backup may predate
-//! the cluster's current CA, so the agent goes back to trusting the CA that issued this host's own certificate.
+//! On its next connection, the host agent accepts any node at the given addresses that has a certificate from the cluster's
+//! certificate authority (CA). If the cluster replaced its CA after the backup was taken, the restored nodes use an earlier CA.
+//! This host's own certificate may come from that earlier CA too, because a host keeps its certificate until renewal is due. So
+//! the command also makes the host agent trust the CA that issued that certificate, instead of the newest CA.
 
 use stratavore_certs::Credentials;
 
 use crate::args;
 use crate::data_dir::LockError;
 use crate::failure::{Code, Failure};
-use crate::join::data_dir;
-use crate::membership::{Gateway, JOIN_FIRST, Membership, Trust};
+use crate::join::resolve_data_dir;
+use crate::membership::{Gateway, JOIN_ADVICE, Membership, TrustBundle};
 
-/// Where nodes listen for agents by default.
-const QUIC_PORT: u16 = 50052;
+/// The port on which nodes listen for host agents by default.
+const DEFAULT_QUIC_PORT: u16 = 50052;
 
-/// Replaces the stored list of nodes and clears their trusted keys. The first node that accepts the agent sends new keys. Returns the
-/// text to print.
+/// Replaces the stored `TrustBundle`, which lists the nodes and their public keys, with one that has the given addresses and no
+/// keys. The first node that accepts the host agent's connection sends a new list of keys. Returns the text to print.
 pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
-    let dir = data_dir(&args.data_dir)?;
-    let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
+    let dir = resolve_data_dir(&args.data_dir)?;
+    // The membership is this host's record of the cluster that it has joined.
+    let membership =
+        Membership::load(&dir).map_err(|error| Failure::from_error(Code::Usage, &error, JOIN_ADVICE))?;
     let _lock = dir.lock().map_err(|error| match error {
         LockError::Held { .. } => Failure::new(
             Code::Conflict,
-            "the agent is running and would not notice the change",
-            format!("it holds {}", dir.root().display()),
+            "the host agent is running and would not notice the change",
+            format!("it has locked {}", dir.root().display()),
             format!(
-                "stop it first with `stratavore-agent stop --data-dir {}`; its runners keep running",
+                "stop it first with `stratavore-agent stop --data-dir {}`; the commands that it started keep running",
                 args.data_dir.display()
             ),
         ),
-        other => other.failure(),
+        other => other.to_failure(),
     })?;
-    let unusable = |error: &stratavore_certs::Error| {
-        Failure::of(Code::Generic, error, "restore the files of pki/, or join again with a new token")
+    let credentials_failure = |error: &stratavore_certs::Error| {
+        Failure::from_error(
+            Code::Generic,
+            error,
+            "restore the files in pki/, or join again with a new join token",
+        )
     };
     Credentials::load(&dir.pki(), "host")
-        .and_then(|current| current.trusting(current.issuer_der())?.save(&dir.pki(), "host"))
-        .map_err(|error| unusable(&error))?;
-    // A gateway is a node to which the agent may connect.
+        .and_then(|current| current.with_trusted_ca(current.issuer_der())?.save(&dir.pki(), "host"))
+        .map_err(|error| credentials_failure(&error))?;
+    // A gateway is a node that accepts connections from host agents.
     let nodes = (0..)
         .zip(&args.node)
-        .map(|(id, quic)| Gateway { id, quic: stratavore_join::with_port(quic, QUIC_PORT) })
+        .map(|(id, address)| Gateway {
+            id,
+            quic: stratavore_join::with_default_port(address, DEFAULT_QUIC_PORT),
+        })
         .collect();
-    Trust { nodes, ..Trust::default() }
+    TrustBundle { nodes, ..TrustBundle::default() }
         .save(&dir)
-        .map_err(|error| Failure::of(Code::Generic, &error, "check that the disk has room"))?;
+        .map_err(|error| Failure::from_error(Code::Generic, &error, "check that the disk has room"))?;
     Ok(format!(
-        "host {} will follow the node of cluster {} that answers at {}\nrun: stratavore-agent run --data-dir {}",
+        "host {} will connect to any node of cluster {} at {}\nrun: stratavore-agent run --data-dir {}",
         membership.name,
         membership.cluster_id,
         args.node.join(" or "),

@@ -1,8 +1,10 @@
-//! Stores two counters that must survive a crash of the agent: how far it has applied the cluster's start requests, and how many
-//! connections it has attempted (rule P14 in docs/protocol.md).
+//! Stores the two *watermarks*, counters that must survive a crash of the host agent: how far it has applied the cluster's
+//! requests to start runners, and how many connections it has attempted (rule P14 in docs/protocol.md). A runner is a command
+//! that the cluster runs.
 //!
-//! The file holds two *slots*: lines of fixed size, each with a checksum, that are overwritten alternately. So a torn write leaves the
-//! other slot intact, one fdatasync makes a value durable, and writing works on a full disk.
+//! The file holds two *slots*: lines of fixed size, each with a checksum, that are overwritten alternately. A torn write
+//! therefore leaves the other slot intact. Since the file never grows, one fdatasync makes a value durable, and writing works on
+//! a full disk.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use crate::epoch::Epoch;
 
 /// File name in the data directory.
-pub(crate) const SEEN_FILE: &str = "seen.json";
+pub(crate) const FILE_NAME: &str = "seen.json";
 /// The file's name until its first content is durable.
-const NEW_FILE: &str = "seen.json.new";
+const TEMPORARY_FILE_NAME: &str = "seen.json.new";
 
 /// The size of a slot: one sector, the unit that devices write atomically.
 const SLOT_BYTES: usize = 512;
@@ -25,20 +27,23 @@ const SLOTS: u64 = 2;
 /// The durable values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Watermarks {
-    /// The highest Raft index for which the agent has created the directory of every runner it was told to start.
-    pub index: Epoch,
+    /// The position in the Raft log up to which the agent has applied start requests: it has created a directory for each runner
+    /// that those requests name. `Epoch` is the type for such a position.
+    pub applied_position: Epoch,
     /// The number of the agent's latest connection attempt. The cluster refuses a connection with an older number.
     pub connection: u64,
 }
 
-/// One line of the file. `incarnation` and `index` are the two parts of [`Watermarks::index`].
+/// One line of the file. `incarnation` and `index` together are [`Watermarks::applied_position`]: `index` is the Raft index, and
+/// `incarnation` is a number that grows each time the cluster is restored or recovered by force.
 #[derive(Debug, Serialize, Deserialize)]
 struct Slot {
     incarnation: u64,
     index: u64,
     connection: u64,
-    /// Write counter; the valid line with the higher value wins.
+    /// Counts the writes to the file. If both slots are intact, the one with the higher count is current.
     write: u64,
+    /// The checksum of the other fields.
     check: u64,
 }
 
@@ -53,11 +58,11 @@ impl Slot {
     }
 }
 
-/// The open file. Only the process that holds the data directory's lock may use it.
+/// The open file. Only the process that holds the data directory's lock is allowed to use it.
 #[derive(Debug)]
 pub(crate) struct WatermarkFile {
     file: File,
-    write: u64,
+    write_count: u64,
     value: Watermarks,
 }
 
@@ -65,46 +70,46 @@ impl WatermarkFile {
     /// Opens or creates the file in `dir`.
     ///
     /// # Errors
-    /// I/O, and `InvalidData` when neither line is intact although the file is not empty.
+    /// Returns I/O errors, and `InvalidData` if the file is not empty but neither slot is intact.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
-        let path = dir.join(SEEN_FILE);
+        let path = dir.join(FILE_NAME);
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Self::create(dir),
             opened => opened?,
         };
         let mut bytes = vec![0; SLOT_BYTES * SLOTS as usize];
-        let length = read_up_to(&file, &mut bytes)?;
-        let slots = bytes[..length].chunks(SLOT_BYTES).filter_map(parse);
+        let length = read_from_start(&file, &mut bytes)?;
+        let slots = bytes[..length].chunks(SLOT_BYTES).filter_map(parse_slot);
         match slots.max_by_key(|slot| slot.write) {
             Some(slot) => {
                 let value = Watermarks {
-                    index: Epoch::new(slot.incarnation, slot.index),
+                    applied_position: Epoch::new(slot.incarnation, slot.index),
                     connection: slot.connection,
                 };
-                Ok(Self { file, write: slot.write, value })
+                Ok(Self { file, write_count: slot.write, value })
             }
             None if length == 0 => Self::create(dir),
             None => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "{} holds no intact record; if no runner of this host is wanted any more, remove it",
+                    "{} holds no intact record; remove this file, but only if you no longer need any runner on this host",
                     path.display()
                 ),
             )),
         }
     }
 
-    /// Creates the file and writes both slots, so that the blocks exist before a disk can run full. The file gets its final name only
-    /// afterwards, because a power cut during the first write would leave no intact slot.
+    /// Creates the file and writes both slots, so that later writes need no new disk space. The file gets its final name only
+    /// afterwards. Otherwise a power cut during the first write would leave a file without an intact slot, which `open` refuses.
     fn create(dir: &Path) -> io::Result<Self> {
-        let path = dir.join(NEW_FILE);
+        let path = dir.join(TEMPORARY_FILE_NAME);
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        let mut fresh = Self { file, write: 0, value: Watermarks::default() };
+        let mut fresh = Self { file, write_count: 0, value: Watermarks::default() };
         for _ in 0..SLOTS {
             fresh.save(Watermarks::default())?;
         }
         fresh.file.sync_all()?;
-        std::fs::rename(&path, dir.join(SEEN_FILE))?;
+        std::fs::rename(&path, dir.join(FILE_NAME))?;
         File::open(dir)?.sync_all()?;
         Ok(fresh)
     }
@@ -118,29 +123,29 @@ impl WatermarkFile {
     /// Makes `value` durable: one in-place write, one fdatasync.
     ///
     /// # Errors
-    /// File system errors; the previous value stays intact.
+    /// Returns file system errors. The previous value then stays intact.
     pub(crate) fn save(&mut self, value: Watermarks) -> io::Result<()> {
-        let write = self.write + 1;
+        let write_count = self.write_count + 1;
         let mut slot = Slot {
-            incarnation: value.index.incarnation,
-            index: value.index.index,
+            incarnation: value.applied_position.incarnation,
+            index: value.applied_position.index,
             connection: value.connection,
-            write,
+            write: write_count,
             check: 0,
         };
         slot.check = slot.checksum();
         let mut line = serde_json::to_vec(&slot)?;
         line.resize(SLOT_BYTES - 1, b' ');
         line.push(b'\n');
-        self.file.write_all_at(&line, (write % SLOTS) * SLOT_BYTES as u64)?;
+        self.file.write_all_at(&line, (write_count % SLOTS) * SLOT_BYTES as u64)?;
         self.file.sync_data()?;
-        self.write = write;
+        self.write_count = write_count;
         self.value = value;
         Ok(())
     }
 }
 
-fn read_up_to(file: &File, bytes: &mut [u8]) -> io::Result<usize> {
+fn read_from_start(file: &File, bytes: &mut [u8]) -> io::Result<usize> {
     let mut length = 0;
     loop {
         match file.read_at(&mut bytes[length..], length as u64) {
@@ -152,7 +157,7 @@ fn read_up_to(file: &File, bytes: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-fn parse(line: &[u8]) -> Option<Slot> {
+fn parse_slot(line: &[u8]) -> Option<Slot> {
     let slot: Slot = serde_json::from_slice(line).ok()?;
     (slot.check == slot.checksum()).then_some(slot)
 }
@@ -161,8 +166,8 @@ fn parse(line: &[u8]) -> Option<Slot> {
 mod tests {
     use super::*;
 
-    fn seen(index: u64) -> Watermarks {
-        Watermarks { index: Epoch::new(1, index), connection: index * 2 }
+    fn watermarks_at(index: u64) -> Watermarks {
+        Watermarks { applied_position: Epoch::new(1, index), connection: index * 2 }
     }
 
     #[test]
@@ -170,42 +175,42 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let mut file = WatermarkFile::open(temp.path()).unwrap();
         for index in 1..=5 {
-            file.save(seen(index)).unwrap();
+            file.save(watermarks_at(index)).unwrap();
         }
-        assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), seen(5));
+        assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), watermarks_at(5));
     }
 
     #[test]
     fn a_torn_write_leaves_the_previous_value() {
         let temp = tempfile::tempdir().unwrap();
         let mut file = WatermarkFile::open(temp.path()).unwrap();
-        file.save(seen(7)).unwrap();
-        file.save(seen(8)).unwrap();
-        let slot = (file.write % SLOTS) * SLOT_BYTES as u64;
-        file.file.write_all_at(b"{\"incarnation\":9", slot).unwrap();
-        assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), seen(7));
+        file.save(watermarks_at(7)).unwrap();
+        file.save(watermarks_at(8)).unwrap();
+        let newest_slot_offset = (file.write_count % SLOTS) * SLOT_BYTES as u64;
+        file.file.write_all_at(b"{\"incarnation\":9", newest_slot_offset).unwrap();
+        assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), watermarks_at(7));
     }
 
     #[test]
     fn a_file_without_an_intact_record_is_refused_with_advice() {
         let temp = tempfile::tempdir().unwrap();
-        std::fs::write(temp.path().join(SEEN_FILE), "garbage").unwrap();
+        std::fs::write(temp.path().join(FILE_NAME), "garbage").unwrap();
         let error = WatermarkFile::open(temp.path()).unwrap_err();
-        assert!(error.to_string().contains("remove it"), "{error}");
+        assert!(error.to_string().contains("remove this file"), "{error}");
     }
 
     #[test]
     fn an_interrupted_creation_leaves_nothing_that_prevents_the_next_start() {
         let temp = tempfile::tempdir().unwrap();
-        let new = temp.path().join(NEW_FILE);
-        // A directory in its place makes the creation fail before the first write.
-        std::fs::create_dir(&new).unwrap();
+        let temporary_file = temp.path().join(TEMPORARY_FILE_NAME);
+        // A directory at the path of the temporary file makes the creation fail before the first write.
+        std::fs::create_dir(&temporary_file).unwrap();
         assert!(WatermarkFile::open(temp.path()).is_err());
-        assert!(!temp.path().join(SEEN_FILE).exists());
-        std::fs::remove_dir(&new).unwrap();
+        assert!(!temp.path().join(FILE_NAME).exists());
+        std::fs::remove_dir(&temporary_file).unwrap();
 
-        std::fs::write(&new, "torn").unwrap();
+        std::fs::write(&temporary_file, "torn").unwrap();
         assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), Watermarks::default());
-        assert!(temp.path().join(SEEN_FILE).exists() && !new.exists());
+        assert!(temp.path().join(FILE_NAME).exists() && !temporary_file.exists());
     }
 }

@@ -1,5 +1,5 @@
-//! Crockford's base32 in lower case, without padding, used for ids, key hashes and secrets. Its alphabet omits the letters that people
-//! confuse with others (i, l, o, u).
+//! Crockford's base32 in lower case, without padding, used for ids, key hashes and secrets. Its alphabet omits the letters that
+//! people confuse with others (i, l, o, u).
 
 use std::sync::LazyLock;
 

@@ -1,6 +1,6 @@
-//! The cluster's own certificate authority (CA), which issues the certificates of nodes, hosts and users. Its private key is part of the
-//! replicated state. A certificate only makes TLS possible; the cluster's list of registered keys decides who has access. The CA's "pin" is
-//! the hash of its public key, by which a joining machine recognises the cluster.
+//! The cluster's own certificate authority (CA), which issues the certificates of nodes, hosts and users. Its private key is part
+//! of the replicated state. A certificate only makes TLS possible; the cluster's list of registered keys decides who has access.
+//! The CA's "pin" is the hash of its public key, by which a joining machine recognises the cluster.
 
 use std::fmt;
 
@@ -26,8 +26,8 @@ pub struct Ca {
 }
 
 impl Ca {
-    /// Creates a CA for `cluster`, valid for ten years. Its name is unique, because a cluster can have several CAs over time and the two
-    /// ends of a handshake choose one by name.
+    /// Creates a CA for `cluster`, valid for ten years. Its name is unique, because a cluster can have several CAs over time and
+    /// the two ends of a handshake choose one by name.
     ///
     /// # Errors
     /// [`Error::Issue`], [`Error::Random`] or [`Error::Validity`].
@@ -74,8 +74,9 @@ impl Ca {
         self.key.public().hash()
     }
 
-    /// A certificate that binds `key` to `identity`. Only nodes get server certificates; all others are client certificates. `names` are
-    /// extra DNS names and IP addresses for third-party clients of a node that check them; our clients check the identity.
+    /// A certificate that binds `key` to `identity`. Only nodes get server certificates; all others are client certificates.
+    /// `names` are extra DNS names and IP addresses for third-party clients of a node that check them; our clients check the
+    /// identity.
     ///
     /// # Errors
     /// [`Error::Validity`], [`Error::Issue`] or [`Error::Random`].

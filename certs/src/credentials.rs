@@ -1,7 +1,7 @@
 //! The credentials of a node, host or user: its key, its certificate, and the CA it trusts.
 //!
-//! A cluster changes its CA when a node is removed, because that node keeps the CA key. Every node, host and user then trusts the new CA
-//! and keeps its existing certificate: its registered key admits it, regardless of the issuer.
+//! A cluster changes its CA when a node is removed, because that node keeps the CA key. Every node, host and user then trusts the
+//! new CA and keeps its existing certificate: its registered key admits it, regardless of the issuer.
 
 use std::fmt;
 use std::path::Path;
@@ -66,7 +66,7 @@ impl Credentials {
     ///
     /// # Errors
     /// [`Error::Malformed`] when it is not a CA certificate.
-    pub fn trusting(&self, ca_der: &[u8]) -> Result<Self, Error> {
+    pub fn with_trusted_ca(&self, ca_der: &[u8]) -> Result<Self, Error> {
         Ok(Self { ca: ca::root(ca_der)?, ..Self::new(&self.issuer, &self.certificate, self.key.copy()?)? })
     }
 
@@ -74,7 +74,7 @@ impl Credentials {
     ///
     /// # Errors
     /// As [`Credentials::new`].
-    pub fn renewed(&self, issuer_der: &[u8], certificate_der: &[u8]) -> Result<Self, Error> {
+    pub fn with_certificate(&self, issuer_der: &[u8], certificate_der: &[u8]) -> Result<Self, Error> {
         Ok(Self { ca: self.ca.clone(), ..Self::new(issuer_der, certificate_der, self.key.copy()?)? })
     }
 
@@ -99,8 +99,8 @@ impl Credentials {
         Ok(Self { ca: ca::root(&ca)?, ..Self::new(&issuer, &certificate, key)? })
     }
 
-    /// Writes the files of [`Credentials::load`]; the directory gets mode 0700. The certificate is written last, so if it exists, the
-    /// other files do too.
+    /// Writes the files of [`Credentials::load`]; the directory gets mode 0700. The certificate is written last, so if it exists,
+    /// the other files do too.
     ///
     /// # Errors
     /// [`Error::File`].
@@ -160,8 +160,8 @@ impl Credentials {
         &self.certificate
     }
 
-    /// The issuer, followed by the trusted CA if that is a different one. Programs of the first release read only the first certificate,
-    /// and keep working.
+    /// The issuer, followed by the trusted CA if that is a different one. Programs of the first release read only the first
+    /// certificate, and keep working.
     #[must_use]
     pub fn ca_pem(&self) -> String {
         let issuer = pem::certificate(&self.issuer);
@@ -200,7 +200,8 @@ impl Credentials {
         root_store(self.cas())
     }
 
-    /// Checks that the issuer signed the certificate. It uses a time within the validity period, so that expired credentials still load.
+    /// Checks that the issuer signed the certificate. It uses a time within the validity period, so that expired credentials
+    /// still load.
     fn check_chain(&self) -> Result<(), Error> {
         let at = self.validity()?.nearest(UnixTime::since_unix_epoch(std::time::Duration::ZERO));
         let issuer = root_store(std::iter::once(&self.issuer))?;
@@ -274,7 +275,7 @@ mod tests {
         let (first, second) = (Ca::generate(CLUSTER, NOW).unwrap(), Ca::generate(CLUSTER, NOW).unwrap());
         let (key, certificate) = key_and_certificate(&first);
         let before = Credentials::new(first.certificate_der(), &certificate, key).unwrap();
-        let after = before.trusting(second.certificate_der()).unwrap();
+        let after = before.with_trusted_ca(second.certificate_der()).unwrap();
         assert_eq!(after.pin().unwrap(), second.pin());
         assert_eq!((after.certificate_der(), after.spki()), (before.certificate_der(), before.spki()));
         let dir = tempfile::tempdir().unwrap();
@@ -284,9 +285,9 @@ mod tests {
         // The first release takes the first certificate of the file.
         assert_eq!(files::read_certificate(&dir.path().join("ca.crt")).unwrap(), *first.certificate_der());
         let certificate = certificate_for(&first, after.key());
-        let renewed = after.renewed(first.certificate_der(), &certificate).unwrap();
+        let renewed = after.with_certificate(first.certificate_der(), &certificate).unwrap();
         assert_eq!((renewed.ca_der(), renewed.certificate_der()), (after.ca_der(), &certificate));
-        assert!(after.trusting(&certificate).is_err(), "it is no CA");
+        assert!(after.with_trusted_ca(&certificate).is_err(), "a user's certificate is not a CA certificate");
     }
 
     #[test]

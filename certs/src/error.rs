@@ -15,10 +15,10 @@ pub enum Error {
     /// An identity that is not `spiffe://CLUSTER/{node,host,user}/ID`.
     #[error("{text:?} is not an identity: expected spiffe://CLUSTER/node/N, /host/ID or /user/NAME")]
     Identity { text: String },
-    /// A certificate with no or more than one URI name, so without a clear identity.
+    /// A certificate that does not have exactly one URI name, so its identity is unclear.
     #[error("a certificate must carry exactly one URI name, this one has {found}")]
     IdentityCount { found: usize },
-    /// A public key of another kind than ECDSA on P-256.
+    /// A public key that is not ECDSA on P-256.
     #[error("only ECDSA keys on the curve P-256 are accepted")]
     KeyKind,
     /// A private key that does not match the certificate stored with it.
@@ -36,10 +36,10 @@ pub enum Error {
     /// A malformed join token.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The operating system gave no randomness.
+    /// The operating system's random number generator failed.
     #[error("the operating system gave no random bytes: {0}")]
     Random(getrandom::Error),
-    /// The library that makes certificates refused.
+    /// The certificate library, rcgen, returned an error.
     #[error("cannot make a certificate")]
     Issue(#[from] rcgen::Error),
     /// The TLS library refused a configuration.

@@ -1,5 +1,5 @@
-//! Reads and writes key and certificate files. A private file has mode 0600 from its creation, and reading it fails if other users have
-//! access. Writes are atomic, so a crash never leaves a partial file.
+//! Reads and writes key and certificate files. A private file has mode 0600 from its creation, and reading it fails if other
+//! users have access. Writes are atomic, so a crash never leaves a partial file.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -34,7 +34,7 @@ pub fn write_public(path: &Path, bytes: &[u8]) -> Result<(), Error> {
 /// Reads a secret.
 ///
 /// # Errors
-/// [`Error::Exposed`] when group or others have any right to it, [`Error::TooLarge`], [`Error::File`].
+/// [`Error::Exposed`] when group or others have any permission on the file, [`Error::TooLarge`], [`Error::File`].
 pub fn read_private_text(path: &Path) -> Result<Zeroizing<String>, Error> {
     let file = open(path)?;
     let mode = file.metadata().map_err(failed("read", path))?.permissions().mode() & 0o777;
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn private_files_are_private_even_when_they_replace_open_ones() {
+    fn private_files_are_private_even_when_they_replace_world_readable_ones() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         fs::write(&path, "old").unwrap();

@@ -11,11 +11,11 @@ use x509_parser::prelude::FromDer;
 use crate::base32;
 use crate::error::Error;
 
-/// Digits of a cluster id.
+/// Length of a cluster id, in base32 digits.
 pub const CLUSTER_ID_LENGTH: usize = 16;
-/// Digits of a host id and of a token id.
+/// Length of a host id or token id, in base32 digits.
 pub const ID_LENGTH: usize = 10;
-/// Longest user name: it fits a DNS label, a metric label and a path part.
+/// Longest user name: it fits a DNS label, a metric label and a path segment.
 pub const NAME_BYTES_MAX: usize = 63;
 
 /// A node, host or user of a cluster.
@@ -163,7 +163,7 @@ mod tests {
             "spiffe://0123456789abcdef/user/-a",
             "spiffe://0123456789abcdef/user/Alice",
         ] {
-            assert!(text.parse::<Identity>().is_err(), "{text:?} passed");
+            assert!(text.parse::<Identity>().is_err(), "{text:?} was accepted");
         }
     }
 
@@ -176,7 +176,7 @@ mod tests {
         }
 
         #[test]
-        fn random_bytes_are_no_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn random_bytes_are_not_a_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(Identity::from_certificate(&CertificateDer::from(bytes)).is_err());
         }
     }

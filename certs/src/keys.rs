@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_carries_the_key_and_proves_it() {
+    fn a_csr_yields_its_key_only_if_the_signature_is_valid() {
         let key = KeyPair::generate().unwrap();
         let csr = key.csr_der().unwrap();
         assert_eq!(PublicKey::from_csr(&csr).unwrap(), key.public());
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_key_is_kept() {
+    fn load_or_generate_reuses_the_stored_key() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("host.key");
         let first = KeyPair::load_or_generate(&path).unwrap();
@@ -209,7 +209,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_bytes_are_no_request(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn random_bytes_are_not_a_csr(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             prop_assert!(PublicKey::from_csr(&bytes).is_err());
         }
     }

@@ -24,7 +24,7 @@ impl SpkiHash {
     /// Hashes the key in a certificate.
     ///
     /// # Errors
-    /// [`Error::Malformed`] for bytes that are no certificate.
+    /// [`Error::Malformed`] if the bytes are not a certificate.
     pub fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Self, Error> {
         Ok(Self::of_spki(identity::parse(certificate)?.tbs_certificate.subject_pki.raw))
     }

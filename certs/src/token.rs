@@ -167,7 +167,7 @@ impl JoinToken {
         if text.is_empty() {
             return Err(TokenError::Empty);
         }
-        // Counted without collecting, so that a long wrong text costs nothing.
+        // Counted without collecting, so that a long invalid input allocates nothing.
         let found = text.split('.').count();
         let mut parts = text.split('.');
         if parts.next() != Some(VERSION) {
@@ -190,7 +190,7 @@ impl JoinToken {
         Ok(Self { role, cluster_prefix: cluster.to_owned(), pin, id: id.to_owned(), secret })
     }
 
-    /// The token in a text that may hold more, such as all that `token create` has printed.
+    /// Finds the token in a longer text, such as the whole output of `token create`.
     ///
     /// # Errors
     /// As [`Self::parse`], or [`TokenError::Several`].
@@ -244,9 +244,9 @@ impl JoinToken {
         ))
     }
 
-    /// The same token for a cluster whose CA has this key.
+    /// Returns the token with its CA key hash replaced by `pin`.
     #[must_use]
-    pub fn pinning(self, pin: SpkiHash) -> Self {
+    pub fn with_pin(self, pin: SpkiHash) -> Self {
         Self { pin, ..self }
     }
 
@@ -285,13 +285,13 @@ impl JoinToken {
     }
 
     /// # Errors
-    /// [`TokenError::OtherCluster`] when `cluster_id` does not begin as the token says.
+    /// [`TokenError::OtherCluster`] when `cluster_id` does not start with the token's cluster prefix.
     pub fn check_cluster(&self, cluster_id: &str) -> Result<(), TokenError> {
         if cluster_id.starts_with(&self.cluster_prefix) {
             return Ok(());
         }
-        let eight = |text: &str| std::array::from_fn(|i| text.as_bytes().get(i).copied().unwrap_or(b'?'));
-        Err(TokenError::OtherCluster { token: eight(&self.cluster_prefix), cluster: eight(cluster_id) })
+        let prefix = |text: &str| std::array::from_fn(|i| text.as_bytes().get(i).copied().unwrap_or(b'?'));
+        Err(TokenError::OtherCluster { token: prefix(&self.cluster_prefix), cluster: prefix(cluster_id) })
     }
 }
 
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn each_wrong_part_is_named() {
+    fn the_error_names_the_invalid_part() {
         let text = token().reveal();
         let with = |index: usize, part: &str| {
             let mut parts: Vec<&str> = text.split('.').collect();
@@ -388,7 +388,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_token_is_refused(cut in 0usize..109) {
+        fn a_truncated_token_is_refused(cut in 0usize..109) {
             let text = token().reveal();
             prop_assert_eq!(text.len(), 109);
             prop_assert!(JoinToken::parse(&text[..cut]).is_err());

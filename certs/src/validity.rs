@@ -19,7 +19,7 @@ pub const USER_LIFETIME_S: u64 = 365 * DAY_S;
 pub const CA_LIFETIME_S: u64 = 3_650 * DAY_S;
 /// A new certificate is valid from this long ago, for peers that check dates and whose clock is behind the issuer's.
 pub const BACKDATE_S: u64 = DAY_S;
-/// 9999-12-31T23:59:59Z, the last second that X.509 can write.
+/// 9999-12-31T23:59:59Z, the last second that X.509 can represent.
 const LAST_SECOND: u64 = 253_402_300_799;
 
 /// A period in seconds since 1970, both ends included.
@@ -69,7 +69,7 @@ impl Validity {
         UnixTime::since_unix_epoch(Duration::from_secs(within))
     }
 
-    /// True once two thirds of the life after issuing are over: time to ask for a new certificate.
+    /// True once two thirds of the lifetime have passed, counted from when the certificate was issued.
     #[must_use]
     pub const fn renewal_due(&self, now_unix_s: u64) -> bool {
         let issued = self.not_before_unix_s.saturating_add(BACKDATE_S);

@@ -19,7 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 /// Reads the single context in a context file.
 ///
 /// # Errors
-/// The file cannot be read or holds none.
+/// The file cannot be read or contains no context.
 pub fn context(file: &Path) -> anyhow::Result<Context> {
     let contexts = Contexts::load(file)?;
     contexts.contexts.into_values().next().with_context(|| format!("{} holds no context", file.display()))
@@ -28,7 +28,7 @@ pub fn context(file: &Path) -> anyhow::Result<Context> {
 /// Reads the CA, certificate and key from a context file.
 ///
 /// # Errors
-/// The file cannot be read or what it holds does not fit together.
+/// The file cannot be read, or its CA, certificate and key are invalid or do not match.
 pub fn credentials(file: &Path) -> anyhow::Result<Credentials> {
     let context = context(file)?;
     Ok(Credentials::from_pem(&context.ca, &context.certificate, &context.key)?)
@@ -86,7 +86,7 @@ pub async fn open(channel: Channel, path: &str, body: Bytes) -> Result<(), Statu
 /// A runtime for synchronous callers.
 ///
 /// # Panics
-/// When the host gives no threads.
+/// If the runtime's threads cannot be started.
 #[must_use]
 pub fn runtime() -> Arc<tokio::runtime::Runtime> {
     Arc::new(tokio::runtime::Runtime::new().expect("start a runtime"))

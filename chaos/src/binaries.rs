@@ -49,19 +49,19 @@ impl Binaries {
         std::env::var_os(DIRECTORY_VARIABLE).map_or_else(beside_this_program, PathBuf::from)
     }
 
-    /// Control-plane node.
+    /// The node executable.
     #[must_use]
     pub fn node(&self) -> PathBuf {
         self.directory.join("stratavored")
     }
 
-    /// Agent.
+    /// The agent executable.
     #[must_use]
     pub fn agent(&self) -> PathBuf {
         self.directory.join("stratavore-agent")
     }
 
-    /// Command line.
+    /// The CLI executable.
     #[must_use]
     pub fn cli(&self) -> PathBuf {
         self.directory.join("stratavore")
@@ -86,7 +86,7 @@ impl Binaries {
 /// Returns `target/<profile>`. Test executables are one level deeper, in `deps`.
 fn beside_this_program() -> PathBuf {
     let program = std::env::current_exe().expect("the path of the running program");
-    let directory = program.parent().expect("a program lies in a directory");
+    let directory = program.parent().expect("the executable has a parent directory");
     let directory =
         if directory.ends_with("deps") { directory.parent().expect("deps has a parent") } else { directory };
     directory.to_path_buf()

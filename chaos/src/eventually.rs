@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-/// Bound for anything that normally takes milliseconds; generous, because test machines stall.
+/// The timeout for anything that normally takes milliseconds; generous, because test machines stall.
 pub const SOON: Duration = Duration::from_secs(60);
 /// The shortest poll interval. It is short compared with any duration that a test checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -15,7 +15,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Calls `poll` until it returns `Ok`, and returns that value.
 ///
 /// # Panics
-/// When `bound` passes first, with `what` and the last reason that `poll` gave.
+/// When `bound` elapses first. The message has `what` and the last error from `poll`.
 #[track_caller]
 pub fn eventually<T, E: Display>(what: &str, bound: Duration, mut poll: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + bound;
@@ -34,7 +34,7 @@ pub fn eventually<T, E: Display>(what: &str, bound: Duration, mut poll: impl FnM
 /// Repeats `condition` until it holds.
 ///
 /// # Panics
-/// When `bound` passes first.
+/// When `bound` elapses first.
 #[track_caller]
 pub fn eventually_true(what: &str, bound: Duration, mut condition: impl FnMut() -> bool) {
     eventually(what, bound, || if condition() { Ok(()) } else { Err("not yet") });
@@ -45,9 +45,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_the_first_value() {
+    fn returns_the_first_ok_value() {
         let mut polls = 0;
-        let value = eventually("three looks", SOON, || {
+        let value = eventually("the third poll", SOON, || {
             polls += 1;
             if polls == 3 { Ok(polls) } else { Err("too early") }
         });

@@ -10,7 +10,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Status code and body of `http://127.0.0.1:port/path`.
 ///
 /// # Errors
-/// Nobody listens, or the answer is not HTTP.
+/// The connection fails, or the response is not HTTP.
 pub fn get(port: u16, path: &str) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     stream.set_read_timeout(Some(TIMEOUT))?;

@@ -7,9 +7,9 @@ use crate::eventually::eventually;
 use crate::farm::{LocalFarm, text};
 use crate::sessions::{SessionFarm, TIMEOUT};
 
-/// Claude Code that asks before it changes anything.
+/// The command for a Claude Code that asks for permission before it changes anything.
 pub const ASKING_CLAUDE: [&str; 3] = ["claude", "--permission-mode", "manual"];
-/// For `--agent acp`: it asks whether it may run each message as a shell command.
+/// The command for `--agent acp`: a script that asks whether it may run each message as a shell command.
 pub const ASKING_SCRIPT: [&str; 3] = ["sh", "-c", include_str!("../asking-agent.sh")];
 
 impl LocalFarm {
@@ -38,7 +38,7 @@ impl LocalFarm {
     /// Waits until the host has confirmed the answer or the question is closed, and returns the question.
     #[track_caller]
     pub fn await_receipt(&self, id: &str) -> Value {
-        eventually(&format!("the end of question {id}"), TIMEOUT, || {
+        eventually(&format!("question {id} to be answered or closed"), TIMEOUT, || {
             let question = self.question(id);
             if question["state"] == "answered" || question["state"] == "closed" {
                 Ok(question)
@@ -67,7 +67,7 @@ impl SessionFarm {
         name
     }
 
-    /// A chat with the real Claude Code.
+    /// Starts a chat with the real Claude Code, and returns its name.
     #[track_caller]
     pub fn asking_claude(&self) -> String {
         self.asking(&["--chat"], &ASKING_CLAUDE)

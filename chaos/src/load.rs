@@ -17,9 +17,9 @@ const GRACE: Duration = Duration::from_secs(30);
 /// The pause after a failure, which avoids a busy loop against a dead server.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// One client.
+/// One client of the load generator.
 pub trait Operation: Send + 'static {
-    /// Makes one request and waits for its answer; returns how many commands it held.
+    /// Makes one request and waits for the response. Returns the number of commands in the request.
     fn once(&mut self) -> impl Future<Output = Result<u64, String>> + Send;
 }
 
@@ -43,7 +43,7 @@ impl Span {
 /// The results of a load run.
 #[derive(Clone, Debug, Default)]
 pub struct Load {
-    /// Commands a second.
+    /// Commands per second.
     pub rate: f64,
     /// Median time of a request in milliseconds.
     pub p50: f64,
@@ -51,7 +51,7 @@ pub struct Load {
     pub p99: f64,
     /// Requests that failed.
     pub failed: u64,
-    /// Commands, including those during the warm-up and after the end.
+    /// Completed commands, including those during the warm-up and after the end.
     pub done: u64,
 }
 
@@ -127,11 +127,11 @@ pub async fn requests<O: Operation>(clients: Vec<O>, total: u64, bound: Duration
         let left = left.clone();
         tasks.spawn(async move {
             while left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1)).is_ok() {
-                client.once().await.expect("a request of a fixed number");
+                client.once().await.expect("every request succeeds");
             }
         });
     }
-    timeout_at(began + bound, tasks.join_all()).await.expect("all requests in time");
+    timeout_at(began + bound, tasks.join_all()).await.expect("all requests finish in time");
     began.elapsed()
 }
 
@@ -157,16 +157,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn clients_have_one_request_out_each() {
+    async fn each_client_has_one_request_in_flight() {
         let span = Span { warm: Duration::from_millis(50), measured: Duration::from_millis(500) };
         let load = closed_loop((0..4).map(|_| Waiting).collect(), span).await;
-        // Four clients, at most one request of three commands in 5 ms each; fewer on a busy machine.
+        // Each of the four clients completes at most one request of three commands per 5 ms, and fewer on a busy machine.
         assert!(load.rate > 0.0 && load.rate <= 4.0 * 3.0 * 200.0 + 24.0, "{load:?}");
         assert!(load.p50 >= 5.0 && load.failed == 0, "{load:?}");
     }
 
     #[tokio::test]
-    async fn failures_are_counted_and_are_no_commands() {
+    async fn failures_are_counted_but_do_not_add_to_the_rate() {
         let span = Span { warm: Duration::ZERO, measured: Duration::from_millis(50) };
         let load = closed_loop(vec![Failing], span).await;
         assert!(load.failed > 0 && load.rate == 0.0, "{load:?}");

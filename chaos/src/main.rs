@@ -199,7 +199,7 @@ fn bench(only: &[String], effort: Effort) -> ExitCode {
         };
         for figure in figures {
             if print(&figure).is_err() {
-                // The reader has gone, so there is no point in measuring further.
+                // Stdout is closed, so there is no point in measuring further.
                 return code;
             }
         }

@@ -21,24 +21,24 @@ impl MemoryGroup {
     /// Creates a cgroup limited to `limit_mib`. Returns `None` unless this process is root.
     ///
     /// # Panics
-    /// When root cannot make one.
+    /// When this process is root but cannot create the cgroup.
     #[must_use]
     pub fn create(limit_mib: u64) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             return None;
         }
-        let own = fs::read_to_string("/proc/self/cgroup").expect("read the own control groups");
-        let below = |mark: &str| own.lines().find_map(|line| Some(line.split_once(mark)?.1));
-        let v1 = below(":memory:/").map(|path| Path::new(V1).join(path));
+        let own = fs::read_to_string("/proc/self/cgroup").expect("read this process's cgroups");
+        let path_after = |prefix: &str| own.lines().find_map(|line| Some(line.split_once(prefix)?.1));
+        let v1 = path_after(":memory:/").map(|path| Path::new(V1).join(path));
         let (is_v1, name) = (v1.is_some(), format!("stratavore-test-{}", uuid::Uuid::new_v4().simple()));
-        let home = v1.unwrap_or_else(|| Path::new(V2).join(below("0::/").expect("a control group")));
+        let home = v1.unwrap_or_else(|| Path::new(V2).join(path_after("0::/").expect("a control group")));
         // In v2 a group with processes cannot have children with limits, so the new group goes below the nearest one that can.
-        let gives_memory = |dir: &&Path| {
+        let can_limit_children = |dir: &&Path| {
             is_v1
                 || fs::read_to_string(dir.join("cgroup.subtree_control"))
                     .is_ok_and(|it| it.contains("memory"))
         };
-        let dir = home.ancestors().find(gives_memory).expect("a memory controller").join(name);
+        let dir = home.ancestors().find(can_limit_children).expect("a memory controller").join(name);
         fs::create_dir(&dir).expect("make a control group");
         let (group, bytes) = (Self { dir, home, is_v1 }, (limit_mib << 20).to_string());
         let limit = if is_v1 { "memory.limit_in_bytes" } else { "memory.max" };
@@ -48,7 +48,7 @@ impl MemoryGroup {
         Some(group)
     }
 
-    /// Processes that `start` starts run in the group.
+    /// Moves this process into the group while `start` runs, so that the processes it spawns stay in the group.
     ///
     /// # Panics
     /// When this process cannot change its group.
@@ -92,9 +92,9 @@ impl Drop for MemoryGroup {
 }
 
 fn remove(dir: &Path) -> bool {
-    for below in dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if below.is_dir() {
-            remove(&below);
+    for child in dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if child.is_dir() {
+            remove(&child);
         }
     }
     fs::remove_dir(dir).is_ok()

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The bridge has the first address of the network; members are counted from here.
+/// The bridge has the first address of the network; the last octet of member addresses starts at this value.
 const FIRST_MEMBER: u8 = 10;
 
 /// The length of the random tag in interface names. With a prefix and the member's number, a name must fit in 15
@@ -17,7 +17,7 @@ const TAG_CHARS: usize = 8;
 #[derive(Debug)]
 pub struct Network {
     tag: String,
-    /// The first three numbers of every address.
+    /// The first three octets of every address.
     prefix: [u8; 3],
     members: BTreeMap<String, u8>,
 }
@@ -30,7 +30,7 @@ impl Network {
             && Command::new("ip").arg("-V").stdout(Stdio::null()).status().is_ok()
     }
 
-    /// A bridge without members, on a private network that nobody else is likely to have.
+    /// Creates a bridge without members, on a random private subnet that is unlikely to be in use.
     ///
     /// # Panics
     /// When it cannot be made.
@@ -71,7 +71,8 @@ impl Network {
         (name.to_owned(), self.address(number))
     }
 
-    /// A command that runs as that member: only its network differs, and it keeps its process id.
+    /// Builds a command that runs in the member's network namespace. `nsenter` does not fork, so the child's process id
+    /// is the program's.
     ///
     /// # Panics
     /// When there is no such member.
@@ -83,13 +84,13 @@ impl Network {
         command
     }
 
-    /// Does `work` in a member's namespace: what it binds is on that member's loopback.
+    /// Runs `work` in a member's namespace, so that the sockets it binds use that member's loopback interface.
     pub fn within<T: Send>(&self, name: &str, work: impl FnOnce() -> T + Send) -> T {
         let namespace = std::fs::File::open(format!("/run/netns/{}", self.namespace(name)))
             .expect("a member's namespace");
         let inside = || {
             rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&namespace), None)
-                .expect("enter it");
+                .expect("enter the namespace");
             work()
         };
         std::thread::scope(|scope| scope.spawn(inside).join()).expect("work in a namespace")
@@ -123,15 +124,15 @@ impl Network {
     /// Undoes [`Self::part`].
     ///
     /// # Panics
-    /// When they were not parted.
+    /// When traffic between them was not blocked.
     pub fn join_again(&self, one: &str, other: &str) {
         self.route("del", one, other);
         self.route("del", other, one);
     }
 
     fn route(&self, what: &str, from: &str, to: &str) {
-        let hidden = format!("{}/32", self.address(self.number(to)));
-        ip(&["-n", &self.namespace(from), "route", what, "blackhole", &hidden]);
+        let blocked = format!("{}/32", self.address(self.number(to)));
+        ip(&["-n", &self.namespace(from), "route", what, "blackhole", &blocked]);
     }
 
     fn number(&self, name: &str) -> u8 {
@@ -159,7 +160,7 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for name in self.members.keys() {
-            // The cable is removed with its namespace once no process is left in it; it is removed explicitly anyway.
+            // The veth pair is removed with its namespace once no process is left in it; it is removed explicitly anyway.
             try_ip(&["link", "del", &self.link_name(name)]);
             try_ip(&["netns", "del", &self.namespace(name)]);
         }
@@ -175,6 +176,6 @@ fn try_ip(arguments: &[&str]) -> bool {
 #[track_caller]
 fn ip(arguments: &[&str]) {
     let output = Command::new("ip").args(arguments).output().expect("run ip");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "ip {}: {said}", arguments.join(" "));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "ip {}: {stderr}", arguments.join(" "));
 }

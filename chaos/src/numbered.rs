@@ -1,6 +1,6 @@
 //! Parses the numbered lines that `stratavore-probe lines` prints, to check that a stream lost and duplicated nothing.
 
-/// Numbers of all complete lines `L00000000E` in the order of their arrival.
+/// Returns the numbers of all complete lines of the form `L00000000E`, in order of arrival.
 #[must_use]
 pub fn numbers(stream: &[u8]) -> Vec<u64> {
     const DIGITS: usize = 8;
@@ -29,7 +29,7 @@ pub fn total(stream: &[u8]) -> Option<u64> {
 /// Checks that `stream` holds every line from 0 to the announced total, once and in order.
 ///
 /// # Panics
-/// At the first line that is lost, doubled or out of order.
+/// At the first line that is lost, duplicated or out of order.
 #[track_caller]
 pub fn assert_whole(stream: &[u8]) {
     let total = total(stream).expect("the announced total has arrived");
@@ -40,7 +40,7 @@ pub fn assert_whole(stream: &[u8]) {
 /// Checks that `numbers` counts up from `first` by ones.
 ///
 /// # Panics
-/// At the first line that is lost, doubled or out of order.
+/// At the first line that is lost, duplicated or out of order.
 #[track_caller]
 pub fn assert_consecutive(numbers: &[u64], first: u64) {
     for (number, expected) in numbers.iter().zip(first..) {
@@ -53,25 +53,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_stream_passes() {
+    fn a_complete_stream_passes() {
         assert_whole(b"waiting\nL00000000E\r\nL00000001E\r\ntotal 2.\n");
     }
 
     #[test]
     #[should_panic(expected = "line 2 arrived where 1 was due")]
-    fn a_lost_line_is_found() {
+    fn a_lost_line_is_detected() {
         assert_whole(b"L00000000E\nL00000002E\ntotal 3.\n");
     }
 
     #[test]
     #[should_panic(expected = "line 0 arrived where 1 was due")]
-    fn a_doubled_line_is_found() {
+    fn a_duplicated_line_is_detected() {
         assert_whole(b"L00000000E\nL00000000E\nL00000001E\ntotal 2.\n");
     }
 
     #[test]
     #[should_panic(expected = "missing at the end")]
-    fn a_cut_end_is_found() {
+    fn a_truncated_stream_is_detected() {
         assert_whole(b"L00000000E\ntotal 2.\n");
     }
 }

@@ -18,7 +18,7 @@ const END: u16 = 32_000;
 const LOCAL_SERVER_PORTS: std::ops::Range<u16> = 25_400..26_300;
 /// Ports of one node, taken as one block.
 const BLOCK: u16 = 10;
-/// Random blocks tried before giving up; with a handful of farms at work the first one is nearly always free.
+/// How many random blocks to try before giving up. With a few test clusters running, the first is nearly always free.
 const ATTEMPTS: u32 = 200;
 /// Name prefix of a directory with an empty file for each block ever used; the process that holds a file's lock owns the block. Each
 /// user has their own directory, since users cannot write each other's files.

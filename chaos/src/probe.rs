@@ -74,16 +74,16 @@ fn lines(go: &Path, stop: &Path, per_second: u64, code: u64) -> io::Result<ExitC
     writeln!(out, "waiting")?;
     out.flush()?;
     await_file(go);
-    let (mut since, mut before) = (Instant::now(), 0);
+    let (mut rate_start, mut written_at_start) = (Instant::now(), 0);
     let mut written: u64 = 0;
     while !stop.exists() {
         let allowed = Some(go.metadata()?.len()).filter(|lines| *lines > 0).unwrap_or(u64::MAX);
         if written >= allowed {
             // Restart the rate calculation, so that no burst of lines follows the wait.
-            (since, before) = (Instant::now(), written);
+            (rate_start, written_at_start) = (Instant::now(), written);
         }
-        let elapsed_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(0);
-        let due = allowed.min(before + elapsed_ms * per_second / 1000);
+        let elapsed_ms = u64::try_from(rate_start.elapsed().as_millis()).unwrap_or(0);
+        let due = allowed.min(written_at_start + elapsed_ms * per_second / 1000);
         let mut batch = String::new();
         while written < due && batch.len() < CHUNK_BYTES {
             batch.push_str(&format!("L{written:08}E\n"));
@@ -165,7 +165,7 @@ fn echo() -> io::Result<ExitCode> {
     }
 }
 
-/// `keys FILE`: says `ready`, appends every byte of its input to FILE.
+/// `keys FILE`: prints `ready`, then appends every byte of its input to FILE.
 fn keys(file: &Path) -> io::Result<ExitCode> {
     raw_terminal()?;
     let mut record = File::create(file)?;
@@ -174,7 +174,7 @@ fn keys(file: &Path) -> io::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// `modes`: draws on the alternate screen with every mode set that a re-attach must restore, then holds.
+/// `modes`: draws on the alternate screen with every mode set that a re-attach must restore, then sleeps until killed.
 fn modes() -> io::Result<ExitCode> {
     raw_terminal()?;
     let mut out = io::stdout().lock();
@@ -193,7 +193,7 @@ fn hold() -> ! {
     }
 }
 
-/// `terminal PROGRAM …`: makes stdin the controlling terminal of a new session, then becomes PROGRAM.
+/// `terminal PROGRAM …`: makes stdin the controlling terminal of a new session, then execs PROGRAM.
 fn in_terminal(command: &[OsString]) -> io::Result<ExitCode> {
     let [program, arguments @ ..] = command else { return Err(io::Error::other("no program given")) };
     rustix::process::setsid()?;

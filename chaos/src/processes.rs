@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal};
 const KILL_ROUNDS: u32 = 100;
 const KILL_PAUSE: Duration = Duration::from_millis(10);
 
-/// One live process (zombies are left out: nothing runs in them).
+/// One live process (zombies do not count).
 #[derive(Clone, Debug)]
 pub struct Seen {
     /// Process id.
@@ -23,9 +23,9 @@ pub struct Seen {
     pub parent: i32,
     /// Command line, one entry per argument.
     pub arguments: Vec<String>,
-    /// Environment as it was at exec; empty when it may not be read.
+    /// Environment as it was at exec; empty if it is not readable.
     pub environment: Vec<u8>,
-    /// Working directory, where it may be read.
+    /// Working directory, if it is readable.
     pub directory: Option<PathBuf>,
 }
 
@@ -33,7 +33,7 @@ impl Seen {
     fn read(pid: i32) -> Option<Self> {
         let root = PathBuf::from(format!("/proc/{pid}"));
         let stat = fs::read_to_string(root.join("stat")).ok()?;
-        // The name in parentheses may hold anything, so fields are counted from its end.
+        // The name in parentheses may contain any character, so fields are counted from the last `)`.
         let (_, fields) = stat.rsplit_once(") ")?;
         let mut fields = fields.split(' ');
         let state = fields.next()?;
@@ -58,11 +58,11 @@ impl Seen {
     /// file's path.
     #[must_use]
     pub fn mentions(&self, text: &str) -> bool {
-        let names = |path: &Path| contains(path.as_os_str().as_bytes(), text.as_bytes());
+        let has_text = |path: &Path| contains(path.as_os_str().as_bytes(), text.as_bytes());
         self.arguments.iter().any(|a| a.contains(text))
             || contains(&self.environment, text.as_bytes())
-            || self.directory.as_deref().is_some_and(names)
-            || self.is_ours() && self.open_files().iter().any(|f| names(f))
+            || self.directory.as_deref().is_some_and(has_text)
+            || self.is_ours() && self.open_files().iter().any(|f| has_text(f))
     }
 
     /// Whether this is a Stratavore program. Shims clear their environment and change to `/`, so only their open files
@@ -112,12 +112,12 @@ pub fn with_argument(argument: &str) -> Vec<Seen> {
     all().into_iter().filter(|p| p.arguments.iter().any(|a| a == argument)).collect()
 }
 
-/// Processes that mention `text` anywhere, guardians of shims among them, and all their descendants.
+/// Processes that mention `text` (see [`Seen::mentions`]), the guardians of any shims among them, and all their descendants.
 #[must_use]
 pub fn family_of(text: &str) -> Vec<Seen> {
     let everything = all();
     let mut family: BTreeSet<i32> = everything.iter().filter(|p| p.mentions(text)).map(|p| p.pid).collect();
-    // A guardian has nothing open at all: it is identified by the command line that it shares with its shim.
+    // A guardian has no open files, so it is identified by the command line that it shares with its shim.
     let shims: Vec<&Vec<String>> =
         everything.iter().filter(|p| p.is_shim() && family.contains(&p.pid)).map(|p| &p.arguments).collect();
     let guardians = everything.iter().filter(|p| p.is_shim() && shims.contains(&&p.arguments));
@@ -145,7 +145,7 @@ pub fn is_alive(pid: i32) -> bool {
     Seen::read(pid).is_some()
 }
 
-/// Sends a signal; a process that is already gone is no error.
+/// Sends a signal; a process that is already gone is not an error.
 pub fn signal(pid: i32, signal: Signal) {
     if let Some(pid) = Pid::from_raw(pid) {
         rustix::process::kill_process(pid, signal).ok();
@@ -170,7 +170,7 @@ pub fn kill_family_of(text: &str) {
 pub fn kill_descendants() {
     for _ in 0..KILL_ROUNDS {
         let everything = all();
-        // This process is not in its own list.
+        // `all` omits this process, so it does not kill itself.
         let below = with_descendants(&everything, BTreeSet::from([std::process::id().cast_signed()]));
         let mut left = everything.iter().filter(|p| below.contains(&p.pid)).peekable();
         if left.peek().is_none() {
@@ -215,7 +215,7 @@ pub fn udp_drops() -> u64 {
     found.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
 }
 
-/// Datagrams that the socket of this machine which is bound to `port` has dropped because its buffer was full.
+/// Datagrams that the local UDP socket bound to `port` has dropped because its buffer was full.
 #[must_use]
 pub fn udp_drops_at(port: u16) -> u64 {
     let text = fs::read_to_string("/proc/net/udp").unwrap_or_default();

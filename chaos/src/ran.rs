@@ -25,7 +25,7 @@ pub struct Ran {
     pub took: Duration,
 }
 
-/// Runs to the end, with empty stdin.
+/// Runs `command` to completion, with empty stdin.
 ///
 /// # Panics
 /// When the program cannot be started or hangs.
@@ -124,18 +124,18 @@ impl Ran {
     /// `next:` on stderr. Stderr must also contain all `words`, given in lower case.
     ///
     /// # Panics
-    /// When anything of that is missing.
+    /// When any of these checks fails.
     #[track_caller]
     pub fn refused(self, code: i32, words: &[&str]) -> Self {
         let ran = self.exits(code);
-        assert!(ran.stdout.trim().is_empty(), "a refusal prints no data: {ran}");
+        assert!(ran.stdout.trim().is_empty(), "stdout must be empty after an error: {ran}");
         for start in ["error:", "cause:", "next:"] {
-            let said = ran
+            let has_line = ran
                 .stderr
                 .lines()
                 .filter_map(|l| l.trim_start().strip_prefix(start))
                 .any(|l| !l.trim().is_empty());
-            assert!(said, "no line '{start} …': {ran}");
+            assert!(has_line, "no line '{start} …': {ran}");
         }
         ran.says(words)
     }
@@ -146,9 +146,9 @@ impl Ran {
     /// When one is missing.
     #[track_caller]
     pub fn says(self, words: &[&str]) -> Self {
-        let said = without_cluster_options(&self.stderr).to_lowercase();
+        let stderr = without_cluster_options(&self.stderr).to_lowercase();
         for word in words {
-            assert!(said.contains(word), "stderr does not say '{word}': {self}");
+            assert!(stderr.contains(word), "stderr does not say '{word}': {self}");
         }
         self
     }
@@ -167,7 +167,7 @@ impl Ran {
     /// The items of a list on stdout, after a check of `apiVersion` and `kind`.
     ///
     /// # Panics
-    /// When stdout is no such list.
+    /// When stdout is not such a list.
     #[track_caller]
     #[must_use]
     pub fn items(&self, kind: &str) -> Vec<Value> {
@@ -176,7 +176,7 @@ impl Ran {
         list["items"].as_array().unwrap_or_else(|| panic!("no items: {self}")).clone()
     }
 
-    /// One JSON object per line.
+    /// Parses stdout as one JSON object per line.
     ///
     /// # Panics
     /// When a line is not JSON.
@@ -202,20 +202,20 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_has_three_lines() {
+    fn refused_accepts_error_cause_and_next_lines() {
         let ran = shell("printf 'error: no\\ncause: Because\\nnext: try\\n' >&2; exit 5");
         ran.refused(5, &["because"]);
     }
 
     #[test]
     #[should_panic(expected = "no line 'next: …'")]
-    fn a_refusal_without_a_next_step_is_found() {
+    fn refused_panics_without_a_next_line() {
         shell("printf 'error: no\\ncause: b\\n' >&2; exit 5").refused(5, &[]);
     }
 
     #[test]
     #[should_panic(expected = "expected exit code 3")]
-    fn another_exit_code_is_found() {
+    fn exits_panics_on_a_different_exit_code() {
         shell("exit 4").exits(3);
     }
 }

@@ -32,12 +32,12 @@ pub struct Rest {
 pub struct Answer {
     pub status: u16,
     pub headers: HeaderMap,
-    /// Null if the body is no JSON.
+    /// Null if the body is not JSON.
     pub json: Value,
 }
 
 impl Answer {
-    /// Sends a request.
+    /// Sends a request and returns the response.
     ///
     /// # Panics
     /// When no answer comes.
@@ -175,7 +175,7 @@ impl Rest {
     /// Opens a WebSocket at a server without TLS.
     ///
     /// # Errors
-    /// The status that came in place of the upgrade.
+    /// The HTTP status, if the server rejects the upgrade.
     #[track_caller]
     pub fn socket(&self, path: &str) -> Result<WebSocket<TcpStream>, u16> {
         let address = self.base.trim_start_matches("http://");
@@ -201,7 +201,7 @@ pub struct Events {
 }
 
 impl Iterator for Events {
-    /// Name and data.
+    /// The event's name and data.
     type Item = (String, Value);
 
     /// Ends when the stream does, cleanly or not.
@@ -214,7 +214,7 @@ impl Iterator for Events {
                 Some(("event", event)) => event.clone_into(&mut name),
                 Some(("data", json)) => data = serde_json::from_str(json).expect("JSON as data"),
                 _ if line.is_empty() => return Some((name, data)),
-                _ => panic!("a strange line among events: {line:?}"),
+                _ => panic!("unexpected line in the event stream: {line:?}"),
             }
         }
         None
@@ -255,12 +255,13 @@ pub fn device_link(farm: &LocalFarm, context: &Path) -> String {
 pub fn ui(farm: &LocalFarm) -> (Spawned, Rest, String) {
     let log = farm.path(&format!("ui-{}.log", uuid::Uuid::new_v4().simple()));
     let process = Spawned::start("ui", &mut farm.cli_command(&["ui", "--no-open"]), &log);
-    let link = eventually("the link of ui", SOON, || {
-        let said = process.log();
-        said.split_inclusive('\n')
+    let link = eventually("`stratavore ui` to print its link", SOON, || {
+        let output = process.log();
+        output
+            .split_inclusive('\n')
             .find(|line| line.starts_with("http://") && line.ends_with('\n'))
             .map(|line| line.trim().to_owned())
-            .ok_or(said)
+            .ok_or(output)
     });
     (process, Rest::plain(link.split("/#").next().unwrap_or_default()), link)
 }

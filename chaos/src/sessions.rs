@@ -1,4 +1,4 @@
-//! A test cluster (a "farm") for agent sessions. Its hosts share no files and run the real agent programs against a stub
+//! A test cluster (a "farm") for agent sessions. Its hosts share no files and run the real coding agents against a stub
 //! of the model APIs. The farm's work directory stands for the user's laptop, and no host can see it.
 
 use std::fs;
@@ -19,9 +19,9 @@ use crate::spawned::Spawned;
 
 /// A made-up API key.
 pub const KEY: &str = "sk-ant-made-up-0123456789-for-tests-only";
-/// Claude Code that may run commands.
+/// The command line for Claude Code with permission to run shell commands.
 pub const CLAUDE: [&str; 4] = ["claude", "--permission-mode", "manual", "--allowedTools=Bash"];
-/// The timeout for any step that includes starting an agent program on a busy machine.
+/// The timeout for any step that includes starting a coding agent on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(240);
 const MACHINE: &str = include_str!("../machine.sh");
 
@@ -63,7 +63,7 @@ impl SessionFarm {
         farm
     }
 
-    /// Returns the environment variables that point agent programs at the stub.
+    /// Returns the environment variables that point coding agents at the stub.
     #[must_use]
     pub fn login(&self) -> Vec<(String, String)> {
         let keys = ["ANTHROPIC_API_KEY", "OPENAI_API_KEY"].map(|name| (name.to_owned(), KEY.to_owned()));
@@ -77,10 +77,9 @@ impl SessionFarm {
 
     pub fn secret(&self, name: &str, value: &str) {
         let mut command = self.cli_command(&["secrets", "set", name]);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("start the command line");
-        child.stdin.take().expect("a pipe").write_all(value.as_bytes()).expect("give the value");
-        assert!(child.wait().expect("its end").success(), "secrets set {name}");
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("start the CLI");
+        child.stdin.take().expect("a pipe").write_all(value.as_bytes()).expect("write the secret's value");
+        assert!(child.wait().expect("wait for the CLI").success(), "secrets set {name}");
     }
 
     /// Returns the directory with all files of host `at`. The host sees it mounted at the farm's root.
@@ -89,7 +88,7 @@ impl SessionFarm {
         self.path(&format!("disk-{at}"))
     }
 
-    /// Joins and boots `host-N`, with the agent programs in `bin`.
+    /// Joins and boots `host-N`, with the coding agents in `bin`.
     pub fn add_host(&mut self) {
         let at = self.agents.len();
         let (disk, name) = (self.disk(at), format!("host-{at}"));
@@ -112,7 +111,7 @@ impl SessionFarm {
         command.args(["-c", MACHINE, "machine"]).arg(self.disk(at)).arg(self.root());
         command.arg(self.binaries().agent()).args(["run", "--data-dir"]).arg(self.path(&name));
         command.env("PATH", format!("{}:/usr/local/bin:/usr/bin:/bin", self.path("bin").display()));
-        // Asking the agent programs for their versions would cost each host of each test a second.
+        // Asking the coding agents for their versions would cost each host of each test a second.
         command.env("STRATAVORE_AGENT__PROGRAMS", "git");
         let log = self.path(&format!("logs/agent-{at}.log"));
         self.agents[at].process = Some(Spawned::start("machine", &mut command, &log));
@@ -121,15 +120,15 @@ impl SessionFarm {
 
     /// Kills all processes of a host and deletes its files.
     pub fn destroy(&mut self, at: usize) {
-        let doomed = processes::family_of(&self.disk(at).to_string_lossy());
+        let host_processes = processes::family_of(&self.disk(at).to_string_lossy());
         self.kill_agent(at);
         eventually_true("the host's processes to be gone", SOON, || {
-            !doomed.iter().any(|process| processes::is_alive(process.pid))
+            !host_processes.iter().any(|process| processes::is_alive(process.pid))
         });
         fs::remove_dir_all(self.disk(at)).expect("remove the host's files");
     }
 
-    /// The process of a host's agent.
+    /// Returns the process id of a host's agent.
     #[must_use]
     pub fn agent_pid(&self, at: usize) -> i32 {
         let data = self.path(&self.agents[at].name);
@@ -170,7 +169,7 @@ impl SessionFarm {
         self.await_session(name, "known", |_| true)
     }
 
-    /// Position of the host that a session is on.
+    /// Returns the index in `agents` of the host that a session is on.
     #[track_caller]
     pub fn host_of(&self, name: &str) -> usize {
         let session = self.session(name);
@@ -235,8 +234,8 @@ impl SessionFarm {
             .as_array()
             .into_iter()
             .flatten()
-            .filter(|said| said["role"] == role)
-            .map(|said| text(said, "text"))
+            .filter(|message| message["role"] == role)
+            .map(|message| text(message, "text"))
             .collect()
     }
 

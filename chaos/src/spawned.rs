@@ -36,12 +36,12 @@ impl Spawned {
     #[must_use]
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Self {
         let out = OpenOptions::new().create(true).append(true).open(log).expect("open a log file");
-        let both: File = out.try_clone().expect("duplicate a log file");
+        let err: File = out.try_clone().expect("duplicate a log file");
         let _starting = lock_spawning();
         let child = command
             .stdin(Stdio::null())
             .stdout(out)
-            .stderr(both)
+            .stderr(err)
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
         Self { name: name.to_owned(), child, log: log.to_path_buf() }
@@ -72,33 +72,33 @@ impl Spawned {
     /// Waits for the process to exit on its own.
     ///
     /// # Panics
-    /// When it still runs after a minute, with the end of its log.
+    /// When it is still running after a minute.
     #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
         self.wait_for(SOON)
     }
 
-    /// Waits at most `bound` for the end.
+    /// Waits at most `timeout` for the process to exit.
     ///
     /// # Panics
-    /// When it still runs then.
+    /// When it is still running after that time.
     #[track_caller]
-    pub fn wait_for(&mut self, bound: Duration) -> ExitStatus {
+    pub fn wait_for(&mut self, timeout: Duration) -> ExitStatus {
         let what = format!("{} to exit", self.name);
-        eventually(&what, bound, || self.ended().ok_or("it still runs"))
+        eventually(&what, timeout, || self.ended().ok_or("it still runs"))
     }
 
-    /// SIGTERM, then waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Panics
-    /// When it does not end.
+    /// When it does not exit.
     #[track_caller]
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait()
     }
 
-    /// Everything it has written.
+    /// Returns the contents of its log file.
     #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()

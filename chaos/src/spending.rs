@@ -13,7 +13,7 @@ use crate::sessions::{SessionFarm, TIMEOUT};
 
 const LIGHT: &str = include_str!("../light-agent.sh");
 
-/// The sum of a field.
+/// Sums a numeric field over all `lines`.
 #[must_use]
 pub fn sum(lines: &[Value], field: &str) -> u64 {
     lines.iter().map(|line| line[field].as_u64().expect("a number")).sum()
@@ -28,7 +28,7 @@ impl SessionFarm {
             .filter(|home| home.exists())
     }
 
-    /// Puts an executable file into every home.
+    /// Puts an executable file into every home directory that does not have it yet.
     pub fn put(&self, name: &str, content: &str) {
         for file in self.homes().map(|home| home.join(name)).filter(|file| !file.exists()) {
             fs::write(&file, content).expect("write into a home");
@@ -51,7 +51,7 @@ impl SessionFarm {
     pub fn light(&self, count: usize, rounds: usize, flags: &[&str]) {
         self.put("claude", LIGHT);
         let (wanted, program) = (self.light_logins().len() + count, self.path("home/claude"));
-        let own = [
+        let args = [
             "launch",
             "web",
             "--workspace=scratch",
@@ -59,7 +59,7 @@ impl SessionFarm {
             "-e",
             &format!("ROUNDS={rounds}"),
         ];
-        self.cli(&[&own, flags, &["--", &program.to_string_lossy()]].concat()).ok();
+        self.cli(&[&args, flags, &["--", &program.to_string_lossy()]].concat()).ok();
         eventually_true("the light agents to start", TIMEOUT, || self.light_logins().len() == wanted);
     }
 
@@ -98,10 +98,10 @@ impl SessionFarm {
     /// Returns the ids of the proxy processes that serve requests, or of their parents if `serving` is false.
     #[must_use]
     pub fn proxies(&self, serving: bool) -> Vec<i32> {
-        let is_one = |process: &Seen| {
+        let is_proxy = |process: &Seen| {
             process.arguments.join(" ").trim()
                 == ["stratavore-proxy proxy", "stratavore-proxy proxy serve"][usize::from(serving)]
         };
-        self.processes().into_iter().filter(is_one).map(|process| process.pid).collect()
+        self.processes().into_iter().filter(is_proxy).map(|process| process.pid).collect()
     }
 }

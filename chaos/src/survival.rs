@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 /// The environment variable with the number of rounds. The default of 1 selects the short form.
 pub const ROUNDS_VARIABLE: &str = "STRATAVORE_SURVIVAL_ROUNDS";
 
-/// This many rounds take days; more is a typo.
+/// This many rounds take days, so a larger number is probably a typo.
 const ROUNDS_MAX: u32 = 1_000;
 
 /// Returns the number of rounds that each survival test runs.
 ///
 /// # Panics
-/// When [`ROUNDS_VARIABLE`] is no number of rounds.
+/// When [`ROUNDS_VARIABLE`] is not a valid number of rounds.
 #[must_use]
 pub fn rounds() -> u32 {
     let value = std::env::var_os(ROUNDS_VARIABLE);
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_of_rounds_is_taken_and_anything_else_is_explained() {
+    fn valid_round_counts_parse_and_invalid_ones_give_a_helpful_error() {
         assert_eq!((parsed(None), parsed(Some("1")), parsed(Some("25"))), (Ok(1), Ok(1), Ok(25)));
         for bad in ["0", "-1", "many", "", "1001", "2.5"] {
             let why = parsed(Some(bad)).unwrap_err();

@@ -19,7 +19,7 @@ use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 use crate::eventually::{SOON, eventually};
 use crate::processes;
 
-/// How long the last bytes of a program that has ended may take through the terminal.
+/// How long to wait for a program's remaining output after it has exited.
 const LAST_BYTES: Duration = Duration::from_secs(5);
 
 /// One cell as a person sees it.
@@ -66,7 +66,7 @@ impl Grid {
         Self { rows: (0..rows.get()).map(row).collect(), cursor: screen.cursor_position() }
     }
 
-    /// The text of every row, trailing blanks cut.
+    /// The text of every row, without trailing blanks.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         self.rows
@@ -154,7 +154,7 @@ pub struct Terminal {
     child: Child,
     arrived: Arc<(Mutex<Arrived>, Condvar)>,
     reading: Arc<AtomicBool>,
-    /// Nobody has the terminal open any more and everything has been read.
+    /// Set once no process has the terminal open and all output has been read.
     ended: Arc<AtomicBool>,
 }
 
@@ -169,7 +169,7 @@ impl Terminal {
     /// sets that up.
     ///
     /// # Panics
-    /// When the host gives no PTY or the program cannot be started.
+    /// When no PTY can be opened or the program cannot be started.
     #[must_use]
     pub fn start(probe: &Path, command: &Command, rows: u16, cols: u16) -> Self {
         let (master, slave) = open(rows, cols);
@@ -178,8 +178,8 @@ impl Terminal {
         wrapped.stdin(duplicate()).stdout(duplicate()).stderr(duplicate());
         let child = wrapped.spawn().expect("start a program on the terminal");
         let (r, c) = size(rows, cols);
-        let nothing = Arrived { parser: vt100::Parser::new(r, c, 0), raw: Vec::new() };
-        let arrived = Arc::new((Mutex::new(nothing), Condvar::new()));
+        let empty = Arrived { parser: vt100::Parser::new(r, c, 0), raw: Vec::new() };
+        let arrived = Arc::new((Mutex::new(empty), Condvar::new()));
         let (master, reading) = (Arc::new(master), Arc::new(AtomicBool::new(true)));
         let ended = Arc::new(AtomicBool::new(false));
         let reader = (master.clone(), arrived.clone(), reading.clone(), ended.clone());
@@ -201,8 +201,8 @@ impl Terminal {
     pub fn type_bytes(&self, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {
-            let taken = rustix::io::write(&self.master, rest).expect("type into the terminal");
-            rest = &rest[taken..];
+            let written = rustix::io::write(&self.master, rest).expect("type into the terminal");
+            rest = &rest[written..];
         }
     }
 
@@ -219,9 +219,9 @@ impl Terminal {
         Grid::of(self.arrived().parser.screen())
     }
 
-    /// Calls `ask` with the current screen, for example to inspect its modes.
-    pub fn with_screen<T>(&self, ask: impl FnOnce(&vt100::Screen) -> T) -> T {
-        ask(self.arrived().parser.screen())
+    /// Calls `inspect` with the current screen, for example to inspect its modes.
+    pub fn with_screen<T>(&self, inspect: impl FnOnce(&vt100::Screen) -> T) -> T {
+        inspect(self.arrived().parser.screen())
     }
 
     /// Every byte that arrived so far.
@@ -252,24 +252,24 @@ impl Terminal {
         self.arrived().raw.len()
     }
 
-    /// Waits until that many bytes have arrived, woken by their arrival.
+    /// Waits, without polling, until `bytes` bytes have arrived in total.
     ///
     /// # Panics
-    /// When they have not within `bound`.
+    /// When they have not arrived within `bound`.
     #[track_caller]
     pub fn await_bytes(&self, bytes: usize, bound: Duration) {
-        let (_arrived, late) = self
+        let (_arrived, wait) = self
             .arrived
             .1
             .wait_timeout_while(self.arrived(), bound, |a| a.raw.len() < bytes)
             .unwrap_or_else(PoisonError::into_inner);
-        assert!(!late.timed_out(), "byte {bytes} has not arrived within {} s", bound.as_secs());
+        assert!(!wait.timed_out(), "byte {bytes} has not arrived within {} s", bound.as_secs());
     }
 
     /// Waits until the screen shows `text`.
     ///
     /// # Panics
-    /// When it does not within a minute; shows the screen.
+    /// When the text does not appear within a minute. The message shows the screen.
     #[track_caller]
     pub fn shows(&self, text: &str) {
         let what = format!("'{text}' on the screen");
@@ -282,7 +282,7 @@ impl Terminal {
     /// Waits until `text` has arrived anywhere in the byte stream.
     ///
     /// # Panics
-    /// When it does not within a minute; shows the end of what arrived.
+    /// When the text does not arrive within a minute. The message shows the end of the output.
     #[track_caller]
     pub fn receives(&self, text: &str) {
         let what = format!("'{text}' in the stream");
@@ -295,7 +295,7 @@ impl Terminal {
     /// Waits until nothing has arrived for `quiet`: for programs that draw in several steps.
     ///
     /// # Panics
-    /// When it goes on for a minute.
+    /// When output keeps arriving for a minute.
     #[track_caller]
     pub fn settles(&self, quiet: Duration) {
         let mut last = (self.arrived_bytes(), Instant::now());
@@ -331,10 +331,10 @@ impl Terminal {
         processes::signal(self.pid(), signal);
     }
 
-    /// Waits for the program's end, and until everything it wrote has arrived.
+    /// Waits until the program has exited and all its output has arrived.
     ///
     /// # Panics
-    /// When it still runs after a minute; shows the screen.
+    /// When it is still running after a minute. The message shows the screen.
     #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
         let status =
@@ -362,7 +362,7 @@ impl Drop for Terminal {
 /// Opens a PTY of the given size and returns its master and slave sides.
 ///
 /// # Panics
-/// When the host gives no PTY.
+/// When no PTY can be opened.
 #[must_use]
 pub fn open(rows: u16, cols: u16) -> (OwnedFd, File) {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("open a PTY");
@@ -395,7 +395,7 @@ fn set_size(master: &OwnedFd, rows: u16, cols: u16) {
     tcsetwinsize(master, size).expect("set the terminal's size");
 }
 
-fn read_all(master: &Arc<OwnedFd>, (arrived, news): &(Mutex<Arrived>, Condvar), reading: &AtomicBool) {
+fn read_all(master: &Arc<OwnedFd>, (arrived, changed): &(Mutex<Arrived>, Condvar), reading: &AtomicBool) {
     /// A PTY gives at most a page at a time.
     const READ_BYTES: usize = 4096;
     let mut buffer = [0; READ_BYTES];
@@ -404,12 +404,12 @@ fn read_all(master: &Arc<OwnedFd>, (arrived, news): &(Mutex<Arrived>, Condvar), 
         while !reading.load(Ordering::Acquire) {
             std::thread::sleep(Duration::from_millis(5));
         }
-        // EIO: the last program on the terminal has gone.
-        let Ok(taken @ 1..) = input.read(&mut buffer) else { return };
+        // EIO: the last program on the terminal has closed it.
+        let Ok(count @ 1..) = input.read(&mut buffer) else { return };
         let mut arrived = arrived.lock().unwrap_or_else(PoisonError::into_inner);
-        arrived.raw.extend_from_slice(&buffer[..taken]);
-        arrived.parser.process(&buffer[..taken]);
-        news.notify_all();
+        arrived.raw.extend_from_slice(&buffer[..count]);
+        arrived.parser.process(&buffer[..count]);
+        changed.notify_all();
     }
 }
 

@@ -12,10 +12,10 @@ pub struct Tmpfs {
 }
 
 impl Tmpfs {
-    /// Mounts `mib` MiB at `path` (created), or says why this host does not allow it.
+    /// Creates the directory `path` and mounts a tmpfs of `mib` MiB on it.
     ///
     /// # Errors
-    /// Not root, or no such right.
+    /// The directory cannot be created, or this process is not allowed to mount.
     pub fn mount(path: &Path, mib: u32) -> Result<Self, String> {
         fs::create_dir_all(path).map_err(|e| e.to_string())?;
         let options = std::ffi::CString::new(format!("size={mib}m,mode=0755")).map_err(|e| e.to_string())?;
@@ -24,7 +24,7 @@ impl Tmpfs {
         Ok(Self { path: path.to_path_buf() })
     }
 
-    /// Fills what is left to the last byte.
+    /// Fills all remaining space.
     ///
     /// # Panics
     /// When the file that fills it cannot be created.
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_file_system_refuses_until_it_is_freed() {
+    fn writes_to_a_full_file_system_fail_until_space_is_freed() {
         let directory = tempfile::tempdir().unwrap();
         let disk = match Tmpfs::mount(&directory.path().join("disk"), 1) {
             Ok(disk) => disk,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::eventually::{SOON, eventually};
 use crate::terminal::{Grid, size};
 
-/// A private tmux server with one session. Ended when dropped.
+/// A private tmux server with one session. Killed when dropped.
 #[derive(Debug)]
 pub struct Tmux {
     socket: PathBuf,
@@ -17,11 +17,11 @@ pub struct Tmux {
 }
 
 impl Tmux {
-    /// Starts `command` at that size without a status line; `None` when tmux is not installed.
+    /// Starts `command` in a window of the given size, without a status line. Returns `None` when tmux is not installed.
     /// `home` also holds the server's socket. TERM inside is `term`.
     ///
     /// # Panics
-    /// When tmux is there but does not start.
+    /// When tmux is installed but does not start.
     #[must_use]
     pub fn start(home: &std::path::Path, term: &str, command: &[&str], rows: u16, cols: u16) -> Option<Self> {
         Command::new("tmux").arg("-V").output().ok()?;
@@ -43,7 +43,7 @@ impl Tmux {
     fn ask(&self, arguments: &[&str]) -> Vec<u8> {
         let out =
             Command::new("tmux").arg("-S").arg(&self.socket).args(arguments).env("LANG", "C.UTF-8").output();
-        out.expect("ask tmux").stdout
+        out.expect("run a tmux command").stdout
     }
 
     /// Sends `bytes` as keyboard input.
@@ -84,9 +84,9 @@ impl Tmux {
     /// Returns the scrollback and screen with all attributes, followed by the cursor position.
     #[must_use]
     pub fn everything(&self) -> String {
-        let asked =
+        let arguments =
             ["capture-pane", "-pe", "-S", "-", ";", "display-message", "-p", "#{cursor_y} #{cursor_x}"];
-        String::from_utf8_lossy(&self.ask(&asked)).into_owned()
+        String::from_utf8_lossy(&self.ask(&arguments)).into_owned()
     }
 
     /// What its screen shows.

@@ -10,8 +10,8 @@ const SOURCE: &str = include_str!("wall_clock.c");
 
 const VARIABLE: &str = "WALL_CLOCK_AHEAD_S";
 
-/// The environment of a program whose wall clock is that many seconds ahead, or behind if negative. The helper that does this is built
-/// in `directory`.
+/// Returns the environment variables that put a program's wall clock `seconds` ahead, or behind if negative. The preloaded
+/// library is built in `directory`.
 ///
 /// # Panics
 /// When there is no C compiler; any machine that has built the product has one.
@@ -20,7 +20,7 @@ const VARIABLE: &str = "WALL_CLOCK_AHEAD_S";
 pub fn ahead_by(seconds: i64, directory: &Path) -> [(OsString, OsString); 2] {
     let (source, library) = (directory.join("wall-clock.c"), directory.join("wall-clock.so"));
     if !library.exists() {
-        std::fs::write(&source, SOURCE).expect("write the source of the clock");
+        std::fs::write(&source, SOURCE).expect("write the library's source");
         let mut compiler = Command::new("cc");
         run(compiler.args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"]).arg(&library).arg(&source))
             .ok();

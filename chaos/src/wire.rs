@@ -57,7 +57,7 @@ pub async fn encrypted(port: u16, config: Arc<rustls::ClientConfig>, bytes: &[u8
 }
 
 async fn send_and_await_close(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> Fate {
-    // The server may hang up in the middle of it.
+    // The server may close the connection during the write.
     stream.write_all(bytes).await.ok();
     stream.flush().await.ok();
     let mut answer = Vec::new();
@@ -67,13 +67,13 @@ async fn send_and_await_close(mut stream: impl AsyncRead + AsyncWrite + Unpin, b
     }
 }
 
-/// Opens a QUIC stream with the credentials `who`, sends `bytes`, finishes the stream, and reports how the server
+/// Opens a QUIC stream with the given credentials, sends `bytes`, finishes the stream, and reports how the server
 /// reacts.
 ///
 /// # Errors
-/// No socket, or no usable TLS configuration.
-pub async fn quic(port: u16, who: &Credentials, bytes: &[u8]) -> anyhow::Result<Fate> {
-    let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls::quic_client(who, None)?)?;
+/// The socket or the TLS configuration cannot be created.
+pub async fn quic(port: u16, credentials: &Credentials, bytes: &[u8]) -> anyhow::Result<Fate> {
+    let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls::quic_client(credentials, None)?)?;
     let mut endpoint = quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
     endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(crypto)));
     let connection = match endpoint.connect(loopback(port), tls::SERVER_NAME)?.await {

@@ -99,8 +99,8 @@ fn directories() -> Vec<PathBuf> {
     MEMBERS.workspace_packages().into_iter().map(directory).collect()
 }
 
-/// Name and version of everything linked into `crates`, themselves included, on Linux. Asked of `cargo tree`, which
-/// knows the features that are on; the graph of `cargo metadata` also holds optional dependencies that are off.
+/// The name and version of `crates` and of everything linked into them on Linux. Uses `cargo tree`, which knows which
+/// features are enabled; the graph from `cargo metadata` also includes disabled optional dependencies.
 fn closure(crates: &[&str]) -> BTreeSet<(String, String)> {
     let packages = crates.iter().map(|name| format!("--package={PREFIX}{name}"));
     let output = Command::new(env!("CARGO"))
@@ -132,7 +132,7 @@ fn closure(crates: &[&str]) -> BTreeSet<(String, String)> {
 fn assert_absent(crates: &[&str], banned: &[&str]) {
     let linked = closure(crates);
     let found: Vec<_> = linked.iter().filter(|(name, _)| banned.contains(&name.as_str())).collect();
-    assert!(found.is_empty(), "{crates:?} must not be built on {found:?}");
+    assert!(found.is_empty(), "{crates:?} must not depend on {found:?}");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn crates_have_exactly_the_allowed_dependencies() {
         assert_eq!(
             siblings.collect::<BTreeSet<_>>(),
             allowed.iter().copied().collect(),
-            "siblings of {name}"
+            "workspace dependencies of {name}"
         );
     }
 }
@@ -179,26 +179,26 @@ fn the_pure_crates_have_no_runtime_clock_or_randomness() {
 }
 
 #[test]
-fn programs_outside_of_the_control_plane_never_see_its_state() {
+fn crates_outside_the_control_plane_do_not_link_its_state_or_storage() {
     let banned =
         ["stratavore-model", "stratavore-raft", "stratavore-scheduler", "openraft", "rocksdb", "bincode"];
     assert_absent(&["agent", "cli", "proto", "certs", "settings", "chaos"], &banned);
 }
 
 #[test]
-fn storage_and_consensus_have_one_owner() {
+fn only_the_raft_crate_depends_on_storage_and_consensus_libraries() {
     for (dependency, owner) in [("openraft", "raft"), ("rocksdb", "raft"), ("bincode", "raft")] {
         let users: Vec<_> = members()
             .into_iter()
             .filter(|(_, node)| node.deps.iter().any(|dep| name_of(&dep.pkg) == dependency))
             .map(|(name, _)| name)
             .collect();
-        assert_eq!(users, [owner], "who names {dependency}");
+        assert_eq!(users, [owner], "crates that depend directly on {dependency}");
     }
 }
 
 #[test]
-fn there_is_one_tls_provider_and_no_runtime_twice() {
+fn there_is_one_tls_provider_and_one_version_of_each_core_library() {
     let all: Vec<&str> = EDGES.iter().map(|(name, _)| *name).collect();
     assert_absent(&all, &["ring", "openssl", "openssl-sys", "native-tls", "boring"]);
     let linked = closure(&all);
@@ -225,23 +225,23 @@ fn there_is_one_tls_provider_and_no_runtime_twice() {
 struct Line {
     file: String,
     number: usize,
-    /// Without comments and what strings say.
+    /// The line without comments and without the contents of string literals.
     code: String,
 }
 
-/// Paths of all Rust files of the product and of what checks it, relative to the root; with `tests`, not only those below `src`.
+/// Paths of the Rust files of all workspace members, relative to the root. Without `with_tests`, only those below `src`.
 fn files(with_tests: bool) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
-    let mut open = directories();
+    let mut pending = directories();
     if !with_tests {
-        open.iter_mut().for_each(|directory| directory.push("src"));
+        pending.iter_mut().for_each(|directory| directory.push("src"));
     }
-    while let Some(dir) = open.pop() {
+    while let Some(dir) = pending.pop() {
         for entry in root().join(&dir).read_dir().unwrap() {
             let entry = entry.unwrap();
             let path = dir.join(entry.file_name());
             if entry.file_type().unwrap().is_dir() {
-                open.push(path);
+                pending.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 found.insert(path);
             }
@@ -283,31 +283,31 @@ fn files_with(word: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn one_file_names_bincode() {
+fn only_one_file_uses_bincode() {
     assert_eq!(files_with("bincode"), BTreeSet::from(["raft/src/codec.rs".to_owned()]));
 }
 
 /// `chaos` is exempt, since its tests inspect the servers directly.
 #[test]
-fn one_folder_names_the_servers_of_history() {
+fn only_the_history_module_uses_the_postgres_and_rabbitmq_drivers() {
     for driver in ["sqlx", "lapin"] {
-        let strangers: Vec<_> = files_with(driver)
+        let outside: Vec<_> = files_with(driver)
             .into_iter()
             .filter(|file| !file.starts_with("node/src/history/") && !file.starts_with("chaos/"))
             .collect();
-        assert!(strangers.is_empty(), "{driver} outside of node/src/history: {strangers:?}");
+        assert!(outside.is_empty(), "{driver} outside of node/src/history: {outside:?}");
     }
 }
 
 /// The API code must not depend on a transport, so that other transports can reuse it.
 #[test]
-fn the_api_knows_no_transport() {
+fn the_api_does_not_depend_on_a_transport() {
     let found: Vec<_> = ["tonic", "axum", "hyper", "crate::grpc", "channels.channel"]
         .into_iter()
         .flat_map(files_with)
         .filter(|file| file.starts_with("node/src/api/"))
         .collect();
-    assert!(found.is_empty(), "a transport below the API: {found:?}");
+    assert!(found.is_empty(), "API files that use a transport: {found:?}");
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn no_channel_is_unbounded() {
 }
 
 #[test]
-fn names_say_what_is_inside() {
+fn no_crate_or_module_has_a_vague_name() {
     let vague = ["util", "utils", "common", "helper", "helpers", "misc"];
     for member in MEMBERS.workspace_packages() {
         assert!(!member.name.split('-').any(|part| vague.contains(&part)), "crate {}", member.name);
@@ -388,7 +388,7 @@ fn visible_lines(source: &str) -> Vec<&str> {
 }
 
 #[test]
-fn users_and_operators_read_no_rule_numbers() {
+fn user_facing_text_cites_no_rule_numbers() {
     let sample =
         "/// P1\n#[derive(Args)]\nstruct A {\n    /// P2\n}\nwarn!(\"I3\"); // S4\nwarn!(\"S3 bucket\");";
     let cited: Vec<_> = visible_lines(sample).into_iter().filter(|line| cites_a_rule(line)).collect();

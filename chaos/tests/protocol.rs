@@ -12,17 +12,17 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Every text file of the repository that people write, by its path from the root.
+/// The contents of the repository's source and documentation files, keyed by path from the root.
 fn texts() -> BTreeMap<String, String> {
     let root = root();
-    let (mut found, mut open) = (BTreeMap::new(), vec![root.clone()]);
-    while let Some(dir) = open.pop() {
+    let (mut found, mut pending) = (BTreeMap::new(), vec![root.clone()]);
+    while let Some(dir) = pending.pop() {
         for entry in dir.read_dir().unwrap() {
             let (entry, path) = entry.map(|entry| (entry.file_type().unwrap(), entry.path())).unwrap();
             let name = path.file_name().unwrap().to_str().unwrap();
             if entry.is_dir() {
                 if !name.starts_with('.') && name != "target" {
-                    open.push(path);
+                    pending.push(path);
                 }
             } else if entry.is_file()
                 && [".rs", ".md", ".proto", ".sql"].iter().any(|end| name.ends_with(end))
@@ -36,7 +36,7 @@ fn texts() -> BTreeMap<String, String> {
     found
 }
 
-/// `P7`, `S2` or `I16`, and nothing else.
+/// Whether the word is a rule number such as `P7`, `S2` or `I16`.
 fn is_rule(word: &str) -> bool {
     let number = word.strip_prefix(['P', 'I', 'S']);
     number.is_some_and(|n| {

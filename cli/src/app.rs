@@ -1,5 +1,9 @@
-//! [`App`] holds the state of one run of the command line: the global flags, the selected cluster and the client for it. Every
-//! command receives it. A cluster is selected by a context, which is a saved login (node addresses, certificate and key).
+//! [`App`] holds the state of one run of the `stratavore` program: the global flags, the selected cluster and the client for it.
+//! Every command receives the `App`. A cluster is selected by a *context*: the node addresses, certificate and key that were
+//! saved when the user logged in.
+//!
+//! A *runner* is a command that the cluster runs on a host. A process inside a runner can call the cluster without a context,
+//! under the runner's identity. Such calls go through the *host agent*, which is Stratavore's daemon on that host.
 
 use std::cell::{Cell, OnceCell};
 
@@ -50,21 +54,21 @@ impl App {
         }
     }
 
-    /// Makes calls from inside a runner use that runner's identity, even if the host's user has a login. Call this before the
-    /// first [`Self::client`].
+    /// Requests that calls use the runner's identity if this process is inside a runner, even if the Unix user has a context.
+    /// Call this before the first [`Self::client`].
     pub(crate) fn prefer_runner_access(&self) {
         self.prefers_runner_access.set(true);
     }
 
-    /// Returns the runner's credentials if calls should go through the host's agent under the runner's identity. That is the case
-    /// when this process is inside a runner, no flag selects a cluster, and either there is no login or
+    /// Returns the runner's credentials if calls should go through the host agent under the runner's identity. That is the case
+    /// when this process is inside a runner, no flag selects a cluster, and either there is no context or
     /// [`Self::prefer_runner_access`] was called.
     pub(crate) fn runner_access(&self) -> Option<Access> {
         let Globals { context, cluster, config, .. } = &self.globals;
-        let has_no_login = || self.target().is_err_and(|failure| failure.is_no_context());
+        let has_no_context = || self.target().is_err_and(|failure| failure.is_no_context());
         let no_cluster_flag = context.is_none() && cluster.is_empty() && config.is_none();
         client::runner_access()
-            .filter(|_| no_cluster_flag && (self.prefers_runner_access.get() || has_no_login()))
+            .filter(|_| no_cluster_flag && (self.prefers_runner_access.get() || has_no_context()))
     }
 
     /// Returns the cluster and its client if the command has used both.
@@ -81,14 +85,15 @@ impl App {
             Some(client) => Ok(client),
             None => {
                 if let Some(access) = self.runner_access() {
-                    let client = Client::new(Route::Agent(access), self.globals.timeout, self.globals.debug);
+                    let client =
+                        Client::new(Route::HostAgent(access), self.globals.timeout, self.globals.debug);
                     return Ok(self.client.get_or_init(|| client));
                 }
                 let target = self.target()?;
                 let client = Client::new(target.dialer()?, self.globals.timeout, self.globals.debug);
                 // `LOCAL` is the context of the cluster that `stratavore up` starts on this machine.
-                let advice = if target.name == LOCAL { "stratavore up" } else { "" };
-                Ok(self.client.get_or_init(|| client.with_unreachable_advice(advice)))
+                let suggested_command = if target.name == LOCAL { "stratavore up" } else { "" };
+                Ok(self.client.get_or_init(|| client.with_unreachable_advice(suggested_command)))
             }
         }
     }

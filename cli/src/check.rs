@@ -5,7 +5,7 @@ use serde::Serialize;
 /// Whether a check passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum CheckStatus {
+pub(crate) enum CheckVerdict {
     Ok,
     Warn,
     Fail,
@@ -16,26 +16,36 @@ pub(crate) enum CheckStatus {
 pub(crate) struct Check {
     /// What was checked.
     pub(crate) name: String,
-    pub(crate) verdict: CheckStatus,
+    pub(crate) verdict: CheckVerdict,
     /// What was found.
     pub(crate) detail: String,
-    /// What the user should do about it. A check that passed has none.
+    /// The next step that the user should take; `None` if the check passed.
     pub(crate) next: Option<String>,
 }
 
 impl Check {
     /// A check that passed.
     pub(crate) fn ok(name: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: CheckStatus::Ok, detail: detail.into(), next: None }
+        Self { name: name.into(), verdict: CheckVerdict::Ok, detail: detail.into(), next: None }
     }
 
     /// A check that found something that works only in part.
     pub(crate) fn warn(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: CheckStatus::Warn, detail: detail.into(), next: Some(next.into()) }
+        Self {
+            name: name.into(),
+            verdict: CheckVerdict::Warn,
+            detail: detail.into(),
+            next: Some(next.into()),
+        }
     }
 
     /// A check that found something broken.
     pub(crate) fn fail(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: CheckStatus::Fail, detail: detail.into(), next: Some(next.into()) }
+        Self {
+            name: name.into(),
+            verdict: CheckVerdict::Fail,
+            detail: detail.into(),
+            next: Some(next.into()),
+        }
     }
 }

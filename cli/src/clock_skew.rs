@@ -1,6 +1,6 @@
-//! Detects that the cluster refused a request because this machine's clock is wrong. A request id (a UUIDv7) contains this
-//! machine's time. If that differs from the cluster's time by more than a day, the cluster refuses the request and reports its
-//! own time.
+//! Detects that the cluster refused a request because this machine's clock is wrong. A request id (a UUIDv7) contains a timestamp
+//! from this machine's clock. If the timestamp differs from the cluster's time by more than a day, the cluster refuses the
+//! request and includes the cluster's time in the refusal.
 
 use stratavore_proto::CLUSTER_TIME;
 use tonic::Status;
@@ -12,7 +12,7 @@ pub fn cluster_time_from_refusal(status: &Status) -> Option<u64> {
     let info = status.get_details_error_info()?;
     let is_about_id = info.metadata.get("field").is_some_and(|field| field == "request_id");
     let is_about_time = info.reason == "request_id_expired"
-        // Nodes of the first release refuse an id from the future as a bad argument, and give the reason only in the message.
+        // Nodes that run Stratavore's first release refuse an id from the future with `bad_argument`. Only the message says why.
         || (info.reason == "bad_argument" && status.message().contains("the cluster's future"));
     match info.metadata.get(CLUSTER_TIME) {
         Some(time) => time.parse().ok(),
@@ -21,7 +21,8 @@ pub fn cluster_time_from_refusal(status: &Status) -> Option<u64> {
     }
 }
 
-/// Reads the answering node's clock from the HTTP `date` header. Nodes of the first release report their time in no other way.
+/// Reads the answering node's time from the HTTP `date` header. This is the fallback for nodes that run the first release, whose
+/// refusals lack the metadata key `CLUSTER_TIME`.
 fn date_header_ms(status: &Status) -> Option<u64> {
     let date = status.metadata().get("date")?.to_str().ok()?;
     let parsed = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok()?;
@@ -54,10 +55,10 @@ mod tests {
     #[test]
     fn the_date_header_is_used_for_a_node_of_the_first_release() {
         let field = [("field", "request_id")];
-        let future = "the request id was made more than 24 hours in the cluster's future";
+        let future_id_message = "the request id was made more than 24 hours in the cluster's future";
         for (code, reason, message) in [
             (Code::FailedPrecondition, "request_id_expired", "x"),
-            (Code::InvalidArgument, "bad_argument", future),
+            (Code::InvalidArgument, "bad_argument", future_id_message),
         ] {
             let mut status = refusal(code, reason, message, &field);
             assert_eq!(cluster_time_from_refusal(&status), None);
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn other_refusals_are_not_taken_for_clock_skew() {
+    fn other_refusals_are_not_mistaken_for_clock_skew() {
         let mut status =
             refusal(Code::InvalidArgument, "bad_argument", "it is not a uuid", &[("field", "request_id")]);
         status.metadata_mut().insert("date", "Tue, 14 Nov 2023 22:13:20 GMT".parse().unwrap());

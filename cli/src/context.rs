@@ -1,26 +1,30 @@
-//! Selects the cluster and the identity that a command uses. Both come from a context, which is a saved login: the nodes'
-//! addresses (endpoints), the cluster's CA, and the user's certificate and key. The contexts file is read once, and only by
-//! commands that need it.
+//! Selects the cluster and the identity that a command uses. Both come from a *context*, which is a saved login: the nodes'
+//! addresses (endpoints), the cluster's CA, and the user's certificate and key.
+//!
+//! The user's contexts are kept by name in the *contexts file*. That file is read once, and only by commands that need it. A
+//! context can also come from a standalone file, such as the `admin.yaml` that a node writes for the cluster's admin.
+//!
+//! [`Globals`] holds the flags that all commands accept, such as `--config`, `--context` and `--cluster`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use stratavore_certs::{Credentials, tls};
-use stratavore_settings::chain;
 use stratavore_settings::context::{self, Context, ContextError};
 use stratavore_settings::dirs;
+use stratavore_settings::format_error_chain;
 
 use crate::args::Globals;
 use crate::client::Dialer;
 use crate::errors::{Exit, Failure, Result};
 
-/// Name of the context of the cluster that `up` starts.
+/// The name of the context for the local cluster that `stratavore up` starts.
 pub(crate) const LOCAL: &str = "local";
 
 /// The selected cluster, with the user's identity in it.
 #[derive(Debug)]
 pub(crate) struct Target {
-    /// Name of the context, or of its file.
+    /// The name of the context.
     pub(crate) name: String,
     /// The file that the context was read from.
     pub(crate) file: PathBuf,
@@ -45,7 +49,7 @@ impl Target {
         Credentials::from_pem(ca, certificate, key).map_err(|error| {
             Failure::new(Exit::Permission, format!("cannot use context {}", self.name))
                 .cause(format!("{error} (in {})", self.file.display()))
-                .next("stratavore login with a new token, or stratavore context add")
+                .next("run `stratavore login` with a new join token, or run `stratavore context add`")
         })
     }
 
@@ -92,7 +96,7 @@ pub(crate) fn contexts_file(globals: &Globals) -> Result<PathBuf> {
 pub(crate) fn resolve(globals: &Globals) -> Result<Target> {
     let file = contexts_file(globals)?;
     let resolved = context::resolve(globals.context.as_deref(), &file)
-        .map_err(|error| resolve_failure(globals, &error))?;
+        .map_err(|error| explain_resolve_error(globals, &error))?;
     let mut target = Target::new(resolved.name, resolved.path, resolved.context);
     if !globals.cluster.is_empty() {
         target.endpoints.clone_from(&globals.cluster);
@@ -101,42 +105,47 @@ pub(crate) fn resolve(globals: &Globals) -> Result<Target> {
 }
 
 /// Explains why no context could be selected.
-fn resolve_failure(globals: &Globals, error: &ContextError) -> Failure {
-    let what = globals.context.as_ref().map(|name| format!("cannot use context {name}"));
-    let unusable = |exit, next: String| {
-        let what = what.clone().unwrap_or_else(|| "cannot use the contexts file".to_owned());
-        Failure::new(exit, what).cause(chain(error)).next(next)
+fn explain_resolve_error(globals: &Globals, error: &ContextError) -> Failure {
+    let headline = globals.context.as_ref().map(|name| format!("cannot use context {name}"));
+    let build_failure = |exit, next_step: String| {
+        let headline = headline.clone().unwrap_or_else(|| "cannot use the contexts file".to_owned());
+        Failure::new(exit, headline).cause(format_error_chain(error)).next(next_step)
     };
     match error {
-        // The file is a configuration of the node or the agent, and not a contexts file.
+        // The user has named the configuration file of a node or of a host's daemon, instead of a file with contexts.
         ContextError::Configuration { .. } => {
-            return unusable(
+            return build_failure(
                 Exit::Usage,
-                "leave the option out, or name a context file such as admin.yaml with --context".into(),
+                "omit the option that names this file, or pass a file such as admin.yaml to --context".into(),
             );
         }
         ContextError::Io { .. } => {
-            return unusable(
+            return build_failure(
                 Exit::NotFound,
-                "check the file and who may read it, or get a context of your own with stratavore login"
+                "check the file and its permissions, or run `stratavore login` to get a context of your own"
                     .into(),
             );
         }
         // Other users have access to the file, which holds a private key.
         ContextError::Exposed { path, .. } => {
-            return unusable(Exit::Permission, format!("chmod 600 {}", path.display()));
+            return build_failure(Exit::Permission, format!("chmod 600 {}", path.display()));
         }
         ContextError::Malformed { path, .. } | ContextError::TooLarge { path } => {
-            return unusable(Exit::Usage, format!("correct {}, or redo stratavore login", path.display()));
+            return build_failure(
+                Exit::Usage,
+                format!("correct {}, or run `stratavore login` again", path.display()),
+            );
         }
         _ => {}
     }
-    let failure = Failure::no_context(what.unwrap_or_else(|| "no cluster is chosen".to_owned()));
-    let next = match &globals.context {
+    let failure = Failure::no_context(headline.unwrap_or_else(|| "no cluster is chosen".to_owned()));
+    let next_step = match &globals.context {
         Some(_) => "stratavore context list",
-        None => "stratavore up (a cluster on this machine), or stratavore login (join one)",
+        None => {
+            "run `stratavore up` to start a cluster on this machine, or `stratavore login` to join a cluster"
+        }
     };
-    failure.cause(chain(error)).next(next)
+    failure.cause(format_error_chain(error)).next(next_step)
 }
 
 /// Checks that an endpoint has the form HOST:PORT, where HOST is an address or a name.
@@ -154,34 +163,37 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
     }
 }
 
-/// Reads the context from a standalone file, such as a node's admin.yaml.
+/// Reads the context from a standalone file.
 ///
 /// # Errors
 /// Fails when the file has no context, or has several and none is marked as current.
-pub(crate) fn read_single(file: &Path) -> Result<Context> {
-    // `context::resolve` treats any text with a slash as a file, so make the path absolute.
+pub(crate) fn read_context_from_file(file: &Path) -> Result<Context> {
+    // The first argument of `context::resolve` can be a context's name or a file. Make the path absolute, because an argument
+    // with a slash always counts as a file.
     let path = std::path::absolute(file)?;
-    let resolved = context::resolve(path.to_str(), &path).map_err(|error| contexts_failure(&error))?;
+    let resolved =
+        context::resolve(path.to_str(), &path).map_err(|error| context_error_to_failure(&error))?;
     // Check now that the certificates belong together, instead of failing at the first call.
     Target::new(resolved.name, resolved.path, resolved.context.clone()).credentials()?;
     Ok(resolved.context)
 }
 
-/// Converts an error about the contexts file into a failure with a next step.
-pub(crate) fn contexts_failure(error: &ContextError) -> Failure {
-    let (exit, next) = match error {
+/// Converts an error from reading or editing contexts into a failure that suggests a next step.
+pub(crate) fn context_error_to_failure(error: &ContextError) -> Failure {
+    let (exit, next_step) = match error {
         ContextError::Unknown { .. } | ContextError::MissingFile { .. } => {
             (Exit::NotFound, "stratavore context list")
         }
         ContextError::None | ContextError::NoCurrent { .. } => {
-            (Exit::NotFound, "stratavore up, or stratavore login")
+            (Exit::NotFound, "run `stratavore up` or `stratavore login`")
         }
         ContextError::Configuration { .. } => (Exit::Usage, "name a context file, such as admin.yaml"),
         ContextError::Name { .. } => (Exit::Usage, "choose another name"),
+        // The error's own text, which is printed above the next step, contains the `chmod` command.
         ContextError::Exposed { .. } => (Exit::Permission, "run the chmod above"),
         _ => (Exit::Generic, "repair or remove the file"),
     };
-    Failure::new(exit, "cannot use the contexts").cause(chain(error)).next(next)
+    Failure::new(exit, "cannot use the contexts").cause(format_error_chain(error)).next(next_step)
 }
 
 #[cfg(test)]
@@ -194,7 +206,7 @@ mod tests {
             assert!(check_endpoint(good).is_ok(), "{good}");
         }
         for bad in ["", "localhost", ":1", "a:0", "a:x", "a:70000"] {
-            assert_eq!(check_endpoint(bad).unwrap_err().exit(), Exit::Usage, "{bad}");
+            assert_eq!(check_endpoint(bad).unwrap_err().exit_status(), Exit::Usage, "{bad}");
         }
     }
 
@@ -230,9 +242,9 @@ mod tests {
         write_two_contexts(dir.path());
         assert_eq!(resolve(&globals(dir.path(), None, &[])).unwrap().endpoints, ["a:1"]);
         assert_eq!(resolve(&globals(dir.path(), Some("b"), &[])).unwrap().endpoints, ["b:1"]);
-        let elsewhere = resolve(&globals(dir.path(), Some("b"), &["x:2", "y:3"])).unwrap();
+        let overridden = resolve(&globals(dir.path(), Some("b"), &["x:2", "y:3"])).unwrap();
         assert_eq!(
-            (elsewhere.name.as_str(), elsewhere.endpoints.as_slice()),
+            (overridden.name.as_str(), overridden.endpoints.as_slice()),
             ("b", &["x:2".to_owned(), "y:3".to_owned()][..])
         );
     }
@@ -240,12 +252,12 @@ mod tests {
     #[test]
     fn an_unknown_or_missing_context_is_reported_with_a_next_step() {
         let dir = tempfile::tempdir().unwrap();
-        let none = resolve(&globals(dir.path(), None, &[])).unwrap_err();
-        assert!(none.is_no_context());
-        assert!(none.render().contains("next: stratavore up"), "{}", none.render());
+        let missing = resolve(&globals(dir.path(), None, &[])).unwrap_err();
+        assert!(missing.is_no_context());
+        assert!(missing.render().contains("next: run `stratavore up`"), "{}", missing.render());
         write_two_contexts(dir.path());
         let unknown = resolve(&globals(dir.path(), Some("c"), &[])).unwrap_err();
-        assert_eq!(unknown.exit(), Exit::NotFound);
+        assert_eq!(unknown.exit_status(), Exit::NotFound);
         assert!(unknown.render().contains("context c"), "{}", unknown.render());
     }
 }

@@ -1,6 +1,6 @@
 //! The error type of all commands. A [`Failure`] is printed as three lines (`error:`, `cause:`, `next:`) and has an exit code.
-//! When the cluster refuses a request, it sends a gRPC status with `google.rpc` error details; only this module converts those
-//! into failures.
+//! When the cluster refuses a request, it sends a gRPC status with `google.rpc` error details. This module is the only place
+//! where such a status is converted into a `Failure`.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use stratavore_settings::failure;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-use crate::{filter, program};
+use crate::{filter, suggested_commands};
 
 /// The exit codes of every command; `stratavore help exit-codes` prints this table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,10 +33,10 @@ impl Exit {
         (Self::Ok, "success"),
         (Self::Generic, "a failure that fits no other code"),
         (Self::Usage, "the command line or a value in it is wrong"),
-        (Self::NotFound, "what was named does not exist"),
+        (Self::NotFound, "the named object does not exist"),
         (Self::Permission, "not authenticated, or not permitted"),
-        (Self::Conflict, "the present state does not allow it"),
-        (Self::Quota, "quota, budget or (with --no-queue) capacity refused it"),
+        (Self::Conflict, "the current state does not allow the operation"),
+        (Self::Quota, "a quota or budget is used up, or (with --no-queue) no host has room"),
         (Self::Unreachable, "no node of the cluster replied"),
         (Self::Timeout, "the time ran out; the outcome may be unknown"),
         (Self::Tampered, "the history has been altered (audit verify)"),
@@ -61,15 +61,15 @@ pub(crate) struct Failure(Box<FailureData>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FailureData {
-    /// The three lines and the exit code.
-    text: failure::Failure<Exit>,
-    /// The machine-readable reason: the one that the cluster sent, or [`NO_CONTEXT`], or empty.
+    /// The three lines and the exit code. This is the plainer `Failure` type of the crate `stratavore_settings`.
+    report: failure::Failure<Exit>,
+    /// The machine-readable reason: the one that the cluster sent, or [`NO_CONTEXT`], or an empty string.
     reason: String,
-    /// Whether to print nothing. This is set when stdout was closed by its reader, or when the user interrupted.
+    /// Whether to print nothing. This is set when the reader of stdout has closed the pipe, or when the user has pressed Ctrl-C.
     silent: bool,
 }
 
-/// The `reason` that says that the user has no context. A context is a saved login to a cluster.
+/// The `reason` of a failure that occurs because the user has no *context*, that is, no saved login to a cluster.
 const NO_CONTEXT: &str = "no_context";
 
 /// What every command returns.
@@ -108,33 +108,33 @@ impl Failure {
     /// Sets the `cause:` line.
     #[must_use]
     pub(crate) fn cause(mut self, cause: impl Into<String>) -> Self {
-        self.0.text.cause = cause.into();
+        self.0.report.cause = cause.into();
         self
     }
 
     /// Sets the `next:` line, which tells the user what to do.
     #[must_use]
     pub(crate) fn next(mut self, next: impl Into<String>) -> Self {
-        self.0.text.next = next.into();
+        self.0.report.next = next.into();
         self
     }
 
-    /// The code this failure ends the program with.
-    pub(crate) fn exit(&self) -> Exit {
-        self.0.text.code
+    /// The exit code with which this failure ends the program.
+    pub(crate) fn exit_status(&self) -> Exit {
+        self.0.report.code
     }
 
-    /// The cluster's refusal reason (`project_not_found`, …), empty for local failures.
+    /// The machine-readable reason, such as `project_not_found`. It is empty for local failures, except for [`NO_CONTEXT`].
     pub(crate) fn reason(&self) -> &str {
         &self.0.reason
     }
 
     /// Converts a refusal by the cluster. `operation` completes the line "cannot …", as in `"launch in demo"`.
     pub(crate) fn from_status(status: &Status, operation: &str) -> Self {
-        let detail = Detail::of(status);
-        let exit = exit_of(status.code());
+        let details = RefusalDetails::from_status(status);
+        let exit = exit_for_grpc_code(status.code());
         let mut failure = Self::new(exit, format!("cannot {operation}"));
-        failure.0.text.cause = match (status.message(), detail.field.as_str()) {
+        failure.0.report.cause = match (status.message(), details.field.as_str()) {
             ("", _) => default_message(status.code()).to_owned(),
             (message, "") => message.to_owned(),
             // Naming the field helps only for an invalid argument.
@@ -143,12 +143,12 @@ impl Failure {
             }
             (message, field) => format!("{message} (field {field})"),
         };
-        failure.0.text.next = if detail.next_step.is_empty() {
-            default_next_step(&detail.reason).to_owned()
+        failure.0.report.next = if details.next_step.is_empty() {
+            default_next_step(&details.reason).to_owned()
         } else {
-            detail.next_step
+            details.next_step
         };
-        failure.0.reason = detail.reason;
+        failure.0.reason = details.reason;
         failure
     }
 
@@ -158,12 +158,13 @@ impl Failure {
             return String::new();
         }
         let mut out = String::new();
-        for (label, text) in self.0.text.lines() {
+        for (label, text) in self.0.report.lines() {
             out.push_str(label);
             out.push_str(": ");
             let text = filter::one_line(text);
-            // Suggested commands get the program's path and the cluster options that the user typed.
-            out.push_str(&if label == "error" { text } else { program::adapt_suggestions(&text) });
+            // The `cause:` and `next:` lines can suggest `stratavore` commands, which the user should be able to paste. Each such
+            // command therefore gets the program path and the cluster-selecting options that the user typed.
+            out.push_str(&if label == "error" { text } else { suggested_commands::adapt_suggestions(&text) });
             out.push('\n');
         }
         out
@@ -174,17 +175,17 @@ impl Failure {
         self.render().trim_start_matches("error: ").trim_end().replace("\ncause: ", ": ").replace('\n', "; ")
     }
 
-    /// Prints the three lines to stderr. If stderr has no reader, there is nowhere to report that.
+    /// Prints the three lines to stderr. A write error is ignored, because there is nowhere left to report it.
     pub(crate) fn print(&self) {
-        let styled = crate::view::style::error_lines(&self.render());
+        let styled = crate::view::style::paint_error_labels(&self.render());
         let mut stderr = anstream::stderr().lock();
         drop(stderr.write_all(styled.as_bytes()));
     }
 }
 
 impl From<failure::Failure<Exit>> for Failure {
-    fn from(text: failure::Failure<Exit>) -> Self {
-        Self(Box::new(FailureData { text, reason: String::new(), silent: false }))
+    fn from(report: failure::Failure<Exit>) -> Self {
+        Self(Box::new(FailureData { report, reason: String::new(), silent: false }))
     }
 }
 
@@ -200,36 +201,36 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Whether a message already mentions a request field, by its protobuf name or by the name of its option.
+/// Whether a message already mentions a request field, by the field's protobuf name or by the matching command-line option.
 fn mentions_field(message: &str, field: &str) -> bool {
     let last_part = field.rsplit('.').next().unwrap_or(field);
     message.contains(field) || message.contains(&last_part.replace('_', "-"))
 }
 
-/// The details this program reads from a refusal.
+/// The error details that this program reads from a refusal.
 #[derive(Debug, Default)]
-struct Detail {
+struct RefusalDetails {
     reason: String,
     next_step: String,
-    /// The request field that the refusal is about; may be empty.
+    /// The request field that the refusal is about, or an empty string.
     field: String,
 }
 
-impl Detail {
-    fn of(status: &Status) -> Self {
+impl RefusalDetails {
+    fn from_status(status: &Status) -> Self {
         let Some(info) = status.get_details_error_info() else { return Self::default() };
         let get = |key: &str| info.metadata.get(key).cloned().unwrap_or_default();
         Self { reason: info.reason.clone(), next_step: get("next_step"), field: get("field") }
     }
 }
 
-/// The refusal reason of a status, empty when it carries none.
-pub(crate) fn reason_of(status: &Status) -> String {
-    Detail::of(status).reason
+/// The machine-readable reason in a status, or an empty string if the status has none.
+pub(crate) fn refusal_reason(status: &Status) -> String {
+    RefusalDetails::from_status(status).reason
 }
 
 /// The exit code that stands for a gRPC code.
-fn exit_of(code: Code) -> Exit {
+fn exit_for_grpc_code(code: Code) -> Exit {
     match code {
         Code::Ok => Exit::Ok,
         Code::InvalidArgument | Code::OutOfRange => Exit::Usage,
@@ -245,8 +246,9 @@ fn exit_of(code: Code) -> Exit {
     }
 }
 
-/// The next step for a refusal that came without one.
+/// The `next:` line for a refusal in which the cluster suggests no next step.
 fn default_next_step(reason: &str) -> &'static str {
+    // A *runner* is a command that the cluster runs. Its *driver* is the one client that is allowed to type into its terminal.
     match reason {
         "driver_taken" => "repeat with --steal to take over, or with --observe to watch",
         "no_terminal" => "stratavore logs",
@@ -254,7 +256,9 @@ fn default_next_step(reason: &str) -> &'static str {
         "runner_not_found" => "stratavore runners --all",
         "project_not_found" => "stratavore projects",
         "host_not_found" => "stratavore hosts",
-        "host_disconnected" => "stratavore hosts; it answers again when its agent is back",
+        "host_disconnected" => {
+            "stratavore hosts; the host responds again once its host agent has reconnected"
+        }
         "quota_reached" => "stratavore quotas set PROJECT max-runners N",
         _ => "",
     }
@@ -262,13 +266,13 @@ fn default_next_step(reason: &str) -> &'static str {
 
 fn default_message(code: Code) -> &'static str {
     match code {
-        Code::Unimplemented => "this node does not know the request; it runs an older version",
-        Code::Unavailable => "the node cannot serve this at the moment",
+        Code::Unimplemented => "this node runs an older version that does not support the request",
+        Code::Unavailable => "the node cannot serve the request at the moment",
         _ => "the node gave no reason",
     }
 }
 
-/// The `cause:` and `next:` lines for a failure that has none of its own.
+/// The default `cause:` and `next:` lines for each exit code, used when a failure does not set them.
 impl failure::Code for Exit {
     const GENERIC: Self = Self::Generic;
 
@@ -321,26 +325,26 @@ mod tests {
             failure.render(),
             "error: cannot launch in demo\ncause: there is no project \"demo\"\nnext: stratavore new demo\n"
         );
-        assert_eq!(failure.exit(), Exit::NotFound);
+        assert_eq!(failure.exit_status(), Exit::NotFound);
         assert_eq!(failure.reason(), "project_not_found");
     }
 
     #[test]
-    fn the_field_is_named_when_the_message_does_not() {
+    fn the_field_is_appended_when_the_message_does_not_mention_it() {
         let failure = Failure::from_status(&refusal(Code::InvalidArgument, "bad_name", "", "path"), "x");
         assert!(failure.render().contains("(field path)"));
-        assert!(mentions_field("--on-disconnect stop comes later", "spec.on_disconnect"));
+        assert!(mentions_field("--on-disconnect has an invalid value", "spec.on_disconnect"));
         assert!(failure.render().ends_with("next: stratavore --help\n"));
     }
 
     #[test]
-    fn the_field_is_named_only_for_an_invalid_argument() {
+    fn the_field_is_appended_only_for_an_invalid_argument() {
         let failure = Failure::from_status(&refusal(Code::AlreadyExists, "project_exists", "", "path"), "x");
         assert!(!failure.render().contains("field"));
     }
 
     #[test]
-    fn every_code_has_its_exit() {
+    fn grpc_codes_map_to_exit_codes() {
         let expected = [
             (Code::NotFound, 3),
             (Code::PermissionDenied, 4),
@@ -355,7 +359,7 @@ mod tests {
             (Code::Internal, 1),
         ];
         for (code, exit) in expected {
-            assert_eq!(exit_of(code).code(), exit, "{code:?}");
+            assert_eq!(exit_for_grpc_code(code).code(), exit, "{code:?}");
         }
     }
 
@@ -369,6 +373,6 @@ mod tests {
     #[test]
     fn a_closed_pipe_is_a_silent_success() {
         let failure = Failure::from(io::Error::from(io::ErrorKind::BrokenPipe));
-        assert_eq!((failure.exit(), failure.render()), (Exit::Ok, String::new()));
+        assert_eq!((failure.exit_status(), failure.render()), (Exit::Ok, String::new()));
     }
 }

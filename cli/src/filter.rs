@@ -1,17 +1,19 @@
-//! Makes a runner's output safe to print on a terminal. Only printable text, newlines, tabs and colour sequences (SGR) pass.
+//! Makes the output of a runner (a program that the cluster runs) safe to print on a terminal. Only printable text, newlines,
+//! tabs and colour sequences (SGR) pass.
 //!
 //! The filter is a state machine over bytes, so it recognises a sequence even if it is split between two chunks. Control strings
 //! (OSC, DCS, APC, PM, SOS) are dropped whole, in both their 7-bit and their C1 form, because some terminals answer or execute
 //! them. A carriage return that does not end a line becomes a newline, so that a progress bar stays readable.
 //!
-//! The abbreviations are those of ECMA-48. A CSI sequence begins with `ESC [`, and an SGR sequence is one that ends with `m`. ST is the
-//! string terminator `ESC \`. The C1 controls, U+0080 to U+009F, are one-character forms of such escapes.
+//! The abbreviations are those of ECMA-48. A CSI sequence begins with `ESC [`, and SGR is the CSI sequence that ends with `m`. ST
+//! is the string terminator `ESC \`. The C1 controls, U+0080 to U+009F, are one-character forms of such escapes. The forms that
+//! begin with ESC are called 7-bit.
 
-/// Longest SGR sequence that is passed on; real ones are under 30 bytes.
+/// Longest SGR sequence that is passed on; those in real use are under 30 bytes.
 const SGR_BYTES_MAX: usize = 64;
 
-/// A control string longer than this is assumed to be unterminated, and the text after this limit is shown again.
-const STRING_BYTES_MAX: usize = 1024 * 1024;
+/// A control string of more characters than this is assumed to be unterminated. What follows is treated as plain text.
+const STRING_CHARS_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -21,14 +23,14 @@ enum State {
     Escape,
     /// After ESC and an intermediate byte, as in charset selection. One final byte follows.
     EscapeIntermediate,
-    /// Inside a CSI sequence that may still turn out to be SGR.
+    /// Inside a CSI sequence that might still turn out to be SGR.
     Csi,
     /// Inside a CSI sequence that is too long or malformed. It is skipped up to its final byte.
     CsiIgnored,
-    /// Inside an OSC string, which ends with BEL or ST. A newline also ends it, because real ones have only one line.
+    /// Inside an OSC string, which ends with BEL or ST. A newline also ends it, because a valid OSC string has only one line.
     Osc,
-    /// Inside a DCS, APC, PM or SOS string, which ends with ST. A newline also ends it, so that a stray one hides only the rest
-    /// of its line.
+    /// Inside a DCS, APC, PM or SOS string, which ends with ST. A newline also ends it, so that a string that was started by
+    /// accident hides only the rest of its line.
     OtherString,
 }
 
@@ -39,15 +41,15 @@ pub struct LogFilter {
     /// Whether SGR sequences pass.
     colour: bool,
     /// The parameters of the current CSI sequence so far.
-    sgr: Vec<u8>,
+    csi_parameters: Vec<u8>,
     /// How many characters of the current control string have been skipped.
-    string_bytes: usize,
-    utf8: Utf8,
+    skipped_string_chars: usize,
+    utf8: Utf8Decoder,
     /// Whether nothing has been printed since the last newline.
     line_empty: bool,
     /// Whether a carriage return has followed text on this line. It becomes a newline if more text follows.
     return_pending: bool,
-    /// Whether the last SGR sequence that passed was not a reset, so that a colour may be on.
+    /// Whether the last SGR sequence that passed was not a reset, so that a colour might be on.
     sgr_active: bool,
 }
 
@@ -57,9 +59,9 @@ impl LogFilter {
         Self {
             state: State::Ground,
             colour,
-            sgr: Vec::new(),
-            string_bytes: 0,
-            utf8: Utf8::default(),
+            csi_parameters: Vec::new(),
+            skipped_string_chars: 0,
+            utf8: Utf8Decoder::default(),
             line_empty: true,
             return_pending: false,
             sgr_active: false,
@@ -85,11 +87,11 @@ impl LogFilter {
             self.sgr_active = false;
         }
         self.state = State::Ground;
-        self.sgr.clear();
+        self.csi_parameters.clear();
     }
 
     fn process(&mut self, ch: char, out: &mut Vec<u8>) {
-        // As in a real terminal, ESC, CAN, SUB and these C1 controls abort the current sequence in every state.
+        // As in a real terminal, ESC, CAN (0x18), SUB (0x1a) and these C1 controls abort the current sequence in every state.
         match ch {
             '\x1b' => return self.enter(State::Escape),
             '\x18' | '\x1a' => return self.enter(State::Ground),
@@ -100,24 +102,24 @@ impl LogFilter {
             _ => {}
         }
         match self.state {
-            State::Ground => self.ground(ch, out),
-            State::Escape => self.escape(ch, out),
+            State::Ground => self.process_ground(ch, out),
+            State::Escape => self.process_escape(ch, out),
             State::EscapeIntermediate => match ch {
                 '\x20'..='\x2f' => {}
-                '\0'..='\x1f' => self.ground(ch, out),
+                '\0'..='\x1f' => self.process_ground(ch, out),
                 _ => self.enter(State::Ground),
             },
-            State::Csi => self.csi(ch, out),
+            State::Csi => self.process_csi(ch, out),
             State::CsiIgnored => match ch {
                 '\x40'..='\x7e' => self.enter(State::Ground),
-                '\0'..='\x1f' => self.ground(ch, out),
+                '\0'..='\x1f' => self.process_ground(ch, out),
                 _ => {}
             },
             State::Osc | State::OtherString => match ch {
                 '\x07' if self.state == State::Osc => self.enter(State::Ground),
                 '\n' => {
                     self.enter(State::Ground);
-                    self.ground(ch, out);
+                    self.process_ground(ch, out);
                 }
                 _ => self.skip_string_char(),
             },
@@ -126,48 +128,50 @@ impl LogFilter {
 
     fn enter(&mut self, state: State) {
         self.state = state;
-        self.sgr.clear();
-        self.string_bytes = 0;
+        self.csi_parameters.clear();
+        self.skipped_string_chars = 0;
     }
 
     fn skip_string_char(&mut self) {
-        self.string_bytes += 1;
-        if self.string_bytes > STRING_BYTES_MAX {
+        self.skipped_string_chars += 1;
+        if self.skipped_string_chars > STRING_CHARS_MAX {
             self.enter(State::Ground);
         }
     }
 
-    fn escape(&mut self, ch: char, out: &mut Vec<u8>) {
+    fn process_escape(&mut self, ch: char, out: &mut Vec<u8>) {
         match ch {
             '[' => self.enter(State::Csi),
             ']' => self.enter(State::Osc),
             'P' | 'X' | '^' | '_' => self.enter(State::OtherString),
             '\x20'..='\x2f' => self.enter(State::EscapeIntermediate),
             // Terminals execute a control character inside a sequence, and then continue the sequence.
-            '\0'..='\x1f' => self.ground(ch, out),
+            '\0'..='\x1f' => self.process_ground(ch, out),
             _ => self.enter(State::Ground),
         }
     }
 
-    fn csi(&mut self, ch: char, out: &mut Vec<u8>) {
+    fn process_csi(&mut self, ch: char, out: &mut Vec<u8>) {
         match ch {
-            '0'..='9' | ';' | ':' if self.sgr.len() < SGR_BYTES_MAX => self.sgr.push(ch as u8),
+            '0'..='9' | ';' | ':' if self.csi_parameters.len() < SGR_BYTES_MAX => {
+                self.csi_parameters.push(ch as u8)
+            }
             'm' => {
                 if self.colour {
                     out.extend_from_slice(b"\x1b[");
-                    out.extend_from_slice(&self.sgr);
+                    out.extend_from_slice(&self.csi_parameters);
                     out.push(b'm');
-                    self.sgr_active = !matches!(self.sgr.as_slice(), b"" | b"0" | b"00");
+                    self.sgr_active = !matches!(self.csi_parameters.as_slice(), b"" | b"0" | b"00");
                 }
                 self.enter(State::Ground);
             }
             '\x40'..='\x7e' => self.enter(State::Ground),
-            '\0'..='\x1f' => self.ground(ch, out),
+            '\0'..='\x1f' => self.process_ground(ch, out),
             _ => self.enter(State::CsiIgnored),
         }
     }
 
-    fn ground(&mut self, ch: char, out: &mut Vec<u8>) {
+    fn process_ground(&mut self, ch: char, out: &mut Vec<u8>) {
         match ch {
             '\n' => {
                 self.return_pending = false;
@@ -210,14 +214,14 @@ pub fn one_line(text: &str) -> String {
 
 /// Decodes UTF-8 byte by byte. Invalid bytes become U+FFFD.
 #[derive(Debug, Default)]
-struct Utf8 {
+struct Utf8Decoder {
     bytes: [u8; 4],
     len: usize,
     /// The length of the character being decoded; 0 between characters.
     expected_len: usize,
 }
 
-impl Utf8 {
+impl Utf8Decoder {
     /// Adds a byte. Returns two characters if the byte interrupts a sequence: U+FFFD for the broken sequence, and then the byte's
     /// own character.
     fn push(&mut self, byte: u8) -> [Option<char>; 2] {
@@ -225,15 +229,15 @@ impl Utf8 {
             if byte & 0xc0 == 0x80 {
                 self.bytes[self.len] = byte;
                 self.len += 1;
-                return [self.complete(), None];
+                return [self.take_if_complete(), None];
             }
             self.expected_len = 0;
-            return [Some(char::REPLACEMENT_CHARACTER), self.start(byte)];
+            return [Some(char::REPLACEMENT_CHARACTER), self.start_char(byte)];
         }
-        [self.start(byte), None]
+        [self.start_char(byte), None]
     }
 
-    fn start(&mut self, byte: u8) -> Option<char> {
+    fn start_char(&mut self, byte: u8) -> Option<char> {
         self.expected_len = match byte {
             0x00..=0x7f => return Some(char::from(byte)),
             0xc2..=0xdf => 2,
@@ -246,7 +250,7 @@ impl Utf8 {
         None
     }
 
-    fn complete(&mut self) -> Option<char> {
+    fn take_if_complete(&mut self) -> Option<char> {
         if self.len < self.expected_len {
             return None;
         }
@@ -278,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn colour_passes_and_everything_else_is_dropped() {
+    fn text_and_colour_pass_and_other_sequences_are_dropped() {
         let cases: [(&str, &str); 14] = [
             ("plain\ttext\r\n", "plain\ttext\n"),
             ("\x1b[1;31mred\x1b[0m", "\x1b[1;31mred\x1b[0m"),
@@ -336,7 +340,7 @@ mod tests {
     }
 
     /// Generates random bytes mixed with fragments of escape sequences, because random bytes alone rarely form a sequence.
-    fn piece() -> impl Strategy<Value = Vec<u8>> {
+    fn input_piece() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![
             any::<Vec<u8>>(),
             prop::sample::select(vec![
@@ -350,14 +354,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_colour_sequences_pass_for_any_input(pieces in prop::collection::vec(piece(), 0..40)) {
+        fn only_colour_sequences_pass_for_any_input(pieces in prop::collection::vec(input_piece(), 0..40)) {
             let bytes = pieces.concat();
             prop_assert!(is_clean(&filtered(&[&bytes], true)));
             prop_assert!(!filtered(&[&bytes], false).contains('\x1b'));
         }
 
         #[test]
-        fn chunking_changes_nothing(pieces in prop::collection::vec(piece(), 0..20), at in any::<prop::sample::Index>()) {
+        fn chunking_changes_nothing(pieces in prop::collection::vec(input_piece(), 0..20), at in any::<prop::sample::Index>()) {
             let bytes = pieces.concat();
             let at = at.index(bytes.len() + 1);
             prop_assert_eq!(filtered(&[&bytes[..at], &bytes[at..]], true), filtered(&[&bytes], true));

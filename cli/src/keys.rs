@@ -1,8 +1,8 @@
-//! Translates the names of keyboard keys into the bytes that a terminal sends for them. `send --key` and `attach --detach-keys`
-//! use it.
+//! Translates the names of keyboard keys into the bytes that a terminal sends for them. The CLI options `send --key` and `attach
+//! --detach-keys` accept these names.
 
 /// The named keys, with the bytes that xterm sends in its default modes.
-const NAMED: [(&str, &str); 34] = [
+const NAMED_KEYS: [(&str, &str); 34] = [
     ("enter", "\r"),
     ("return", "\r"),
     ("tab", "\t"),
@@ -39,27 +39,27 @@ const NAMED: [(&str, &str); 34] = [
     ("caret", "^"),
 ];
 
-/// The key names that shell completion offers.
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    NAMED.iter().map(|(name, _)| *name).chain(["ctrl-c", "ctrl-d", "ctrl-z", "alt-x"])
+/// The keys that shell completion offers: all named keys, and a few examples with Ctrl and Alt.
+pub(crate) fn completion_names() -> impl Iterator<Item = &'static str> {
+    NAMED_KEYS.iter().map(|(name, _)| *name).chain(["ctrl-c", "ctrl-d", "ctrl-z", "alt-x"])
 }
 
 /// Returns the bytes for a key. `key` is a name, one character, `ctrl-X` (also `c-x`, `^X`) or `alt-KEY` (also `m-KEY`).
 ///
 /// # Errors
 /// Returns a message for the user when the key is unknown.
-pub(crate) fn bytes(key: &str) -> Result<Vec<u8>, String> {
-    let lower = key.to_ascii_lowercase().replace('_', "-");
-    if let Some((_, bytes)) = NAMED.iter().find(|(name, _)| *name == lower) {
+pub(crate) fn bytes_for_key(key: &str) -> Result<Vec<u8>, String> {
+    let normalized = key.to_ascii_lowercase().replace('_', "-");
+    if let Some((_, bytes)) = NAMED_KEYS.iter().find(|(name, _)| *name == normalized) {
         return Ok(bytes.as_bytes().to_vec());
     }
     let mut characters = key.chars();
-    if let (Some(only), None) = (characters.next(), characters.next()) {
-        return Ok(only.to_string().into_bytes());
+    if let (Some(character), None) = (characters.next(), characters.next()) {
+        return Ok(character.to_string().into_bytes());
     }
     // The prefix is matched in lower case, but the rest keeps its case.
     let after_prefix = |prefixes: &[&str]| {
-        prefixes.iter().find_map(|prefix| lower.strip_prefix(prefix).map(|_| &key[prefix.len()..]))
+        prefixes.iter().find_map(|prefix| normalized.strip_prefix(prefix).map(|_| &key[prefix.len()..]))
     };
     if let Some(rest) = after_prefix(&["ctrl-", "c-", "^"]) {
         return control_byte(rest).map(|byte| vec![byte]).ok_or_else(|| unknown_key_message(key));
@@ -67,20 +67,20 @@ pub(crate) fn bytes(key: &str) -> Result<Vec<u8>, String> {
     if let Some(rest) = after_prefix(&["alt-", "meta-", "m-"]) {
         // A terminal sends Alt as an ESC byte before the key.
         let mut bytes_with_prefix = vec![0x1b];
-        bytes_with_prefix.extend(bytes(rest)?);
+        bytes_with_prefix.extend(bytes_for_key(rest)?);
         return Ok(bytes_with_prefix);
     }
     Err(unknown_key_message(key))
 }
 
-/// The control character of a key: `ctrl-a` is 1, `ctrl-]` is 29, `ctrl-space` is 0, `ctrl-?` is 127.
+/// Returns the byte that `key` sends while Ctrl is held: 1 for `a`, 29 for `]`, 0 for `space`, 127 for `?`.
 fn control_byte(key: &str) -> Option<u8> {
     match key.to_ascii_lowercase().as_str() {
         "space" | "@" => Some(0),
         "?" | "backspace" => Some(0x7f),
         single if single.len() == 1 => match single.as_bytes()[0] {
             letter @ b'a'..=b'z' => Some(letter - b'a' + 1),
-            mark @ b'['..=b'_' => Some(mark - b'@'),
+            symbol @ b'['..=b'_' => Some(symbol - b'@'),
             _ => None,
         },
         _ => None,
@@ -115,21 +115,21 @@ mod tests {
             ("é", "é".as_bytes()),
         ];
         for (name, expected) in cases {
-            assert_eq!(bytes(name).unwrap(), expected, "{name}");
+            assert_eq!(bytes_for_key(name).unwrap(), expected, "{name}");
         }
     }
 
     #[test]
     fn unknown_names_are_refused() {
         for name in ["", "enterr", "ctrl-", "ctrl-é", "ctrl-1x", "alt-", "hyper-x"] {
-            assert!(bytes(name).is_err(), "{name}");
+            assert!(bytes_for_key(name).is_err(), "{name}");
         }
     }
 
     #[test]
-    fn every_offered_name_works() {
-        for name in names() {
-            assert!(bytes(name).is_ok(), "{name}");
+    fn every_completion_name_is_a_valid_key() {
+        for name in completion_names() {
+            assert!(bytes_for_key(name).is_ok(), "{name}");
         }
     }
 }

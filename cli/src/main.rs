@@ -1,26 +1,27 @@
-//! `stratavore`, the command line of a Stratavore cluster.
+//! `stratavore`, the command-line client of a Stratavore cluster.
 //!
 //! `main` parses the arguments, runs one command on a single-threaded runtime, and turns a failure into an exit code and three
-//! lines on stderr (`error:`, `cause:`, `next:`). A command that needs no cluster reads no saved login and opens no connection.
+//! lines on stderr: what failed (`error:`), why (`cause:`), and what to do (`next:`). A command that needs no cluster reads no
+//! saved credentials and opens no connection.
 
 mod app;
 mod args;
 mod check;
 mod client;
+mod cluster_reads;
 mod cmd;
+mod command_line;
 mod complete;
 mod context;
 mod errors;
+mod fd_readiness;
 mod keys;
-mod line;
 #[cfg(target_os = "linux")]
 mod local;
 mod manual;
-mod program;
-mod read;
-mod readable;
 mod session;
 mod signals;
+mod suggested_commands;
 mod term;
 mod token;
 mod view;
@@ -34,13 +35,14 @@ use crate::app::App;
 use crate::errors::{Exit, Failure};
 
 fn main() -> ExitCode {
-    // If the shell has called this program for completions, this prints them and exits.
-    clap_complete::CompleteEnv::with_factory(line::for_completion).complete();
-    // These are the process's arguments, with `~` expanded in the paths of our own options.
-    let arguments = stratavore_settings::tilde::arguments();
-    // Commands that messages suggest repeat the program's path and the cluster options as the user typed them.
-    program::record_invocation(&arguments);
-    let invocation = match line::parse(arguments.clone()) {
+    // If the shell has called this program for tab completion, this call prints the candidates and exits.
+    clap_complete::CompleteEnv::with_factory(command_line::clap_command_with_completers).complete();
+    // These are the process's arguments, with `~` expanded in options that take a path.
+    let arguments = stratavore_settings::tilde::expanded_arguments();
+    // Some messages suggest a command to run next. Remember the program's path and the options that select the cluster, so that
+    // such a suggestion can repeat them as the user typed them.
+    suggested_commands::record_invocation(&arguments);
+    let invocation = match command_line::parse(arguments.clone()) {
         Ok(invocation) => invocation,
         Err(error) => return report_parse_error(&error, &arguments),
     };
@@ -51,7 +53,7 @@ fn main() -> ExitCode {
         }
     };
     let app = App::new(invocation.globals);
-    let result = runtime.block_on(signals::interruptible(cmd::run(&app, invocation.action)));
+    let result = runtime.block_on(signals::run_interruptibly(cmd::run(&app, invocation.action)));
     // Do not wait for a thread that is still blocked on reading stdin.
     runtime.shutdown_background();
     match result {
@@ -62,15 +64,15 @@ fn main() -> ExitCode {
 
 fn report_failure(failure: &Failure) -> ExitCode {
     failure.print();
-    failure.exit().into()
+    failure.exit_status().into()
 }
 
 /// Handles an error from clap. clap also reports `--help` and `--version` as errors; those are printed as they are.
 fn report_parse_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
-    match line::usage::failure(error, arguments) {
+    match command_line::usage::failure_from_clap(error, arguments) {
         Some(failure) => report_failure(&failure),
         None => {
-            // A print error is ignored, because it means that the reader has gone away.
+            // A print error is ignored, because it means that the output pipe was closed.
             error.print().ok();
             if error.use_stderr() { Exit::Usage.into() } else { ExitCode::SUCCESS }
         }

@@ -7,36 +7,38 @@ use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
+use crate::command_line;
 use crate::errors::Exit;
-use crate::line;
 
 /// Writes `stratavore.1` and a page for each command into `dir`.
 pub(crate) fn write(dir: &Path) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
-    let mut grammar = line::grammar();
-    grammar.build();
-    write_pages(&grammar, None, dir)
+    let mut root_command = command_line::clap_command();
+    root_command.build();
+    write_pages(&root_command, None, dir)
 }
 
 /// Writes the page of `command` and those of its visible subcommands. `parent` is the name of the page one level up.
 fn write_pages(command: &Command, parent: Option<&str>, dir: &Path) -> io::Result<()> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
-    // The options that every command has appear on the first page only.
+    // The options that every command has appear only on the main page, `stratavore.1`.
     let is_repeated = |arg: &clap::Arg| parent.is_some() && arg.get_help_heading() == Some("Global options");
     let without_repeats =
         command.clone().mut_args(|arg| if is_repeated(&arg) { arg.hide(true) } else { arg });
     let man = Man::new(without_repeats)
         .title(name.to_uppercase())
+        // The version takes the place of the date.
         .date(env!("CARGO_PKG_VERSION"))
         .source("Stratavore")
         .manual("Stratavore Manual");
     let mut page = Vec::new();
     man.render_title(&mut page)?;
-    // Turn off hyphenation (`.nh`) and justification (`.ad l`). An option that is split across lines cannot be searched for or copied.
+    // Turn off hyphenation (`.nh`) and justification (`.ad l`). An option that is split across lines cannot be searched for or
+    // copied.
     page.write_all(b".nh\n.ad l\n")?;
     man.render_name_section(&mut page)?;
-    // The synopsis and the closing sections are built here. clap_mangen would omit the `--` before a command, and would run the examples
-    // together.
+    // The synopsis and the closing sections are not left to clap_mangen. Its synopsis omits the `--` in usages such as `--
+    // <COMMAND>`, and it joins the lines of the examples into one paragraph.
     page.write_all(synopsis(command).render().as_bytes())?;
     man.render_description_section(&mut page)?;
     man.render_options_section(&mut page)?;
@@ -58,7 +60,8 @@ fn synopsis(command: &Command) -> Roff {
     roff
 }
 
-/// The notes and examples. They are followed by the exit codes on the top page, and by references on all other pages.
+/// Builds the sections at the end of a page: the notes and examples, followed by the exit codes on the main page, or by "SEE
+/// ALSO" on all other pages.
 fn closing_sections(command: &Command, parent: Option<&str>) -> Roff {
     let mut roff = Roff::new();
     let after_help = command.get_after_long_help().or_else(|| command.get_after_help());

@@ -1,5 +1,5 @@
-//! Creates tokens: single-use ones with which a node, host or person joins the cluster, and ones for REST calls. The secret is
-//! generated on this machine, and the cluster receives only its hash.
+//! Creates two kinds of token. A *join token* lets one node, host or user join the cluster, and an *API token* authenticates REST
+//! calls. The secret is generated on this machine, and the cluster receives only the secret's hash.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::errors::{Exit, Failure, Result};
 
 /// Who a token is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum TokenRole {
+pub(crate) enum HolderKind {
     Node,
     Host,
     User,
@@ -26,10 +26,10 @@ pub(crate) enum TokenRole {
 #[derive(Debug, Clone)]
 pub(crate) struct TokenSpec {
     /// What kind of holder the token is for.
-    pub(crate) role: TokenRole,
+    pub(crate) holder_kind: HolderKind,
     /// The access rights that the holder gets.
     pub(crate) roles: Option<v1::Roles>,
-    /// How long the token is valid; `None` leaves that to the cluster.
+    /// How long the token is valid. With `None`, the cluster uses its default.
     pub(crate) ttl: Option<Duration>,
     /// The labels for a host that joins with the token.
     pub(crate) labels: Vec<(String, String)>,
@@ -43,25 +43,29 @@ impl TokenSpec {
     }
 }
 
-/// Creates a join token and registers its hash. The token contains a pin (a hash of the CA's public key), by which the joining
-/// machine recognises the cluster.
+/// Creates a join token and registers its hash with the cluster. The token contains a *pin*: the hash of the public key of the
+/// cluster's certificate authority (CA). The joining machine uses the pin to recognise the cluster.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn create(app: &App, spec: TokenSpec) -> Result<(JoinToken, v1::CreateTokenResponse)> {
+pub(crate) async fn create_join_token(
+    app: &App,
+    spec: TokenSpec,
+) -> Result<(JoinToken, v1::CreateTokenResponse)> {
     let credentials = app.target()?.credentials()?;
-    let (role, proto_role) = match spec.role {
-        TokenRole::Node => (Role::Node, v1::Role::Node),
-        TokenRole::Host => (Role::Host, v1::Role::Host),
-        TokenRole::User => (Role::User, v1::Role::User),
-        TokenRole::Api => return Err(Failure::usage("an API token cannot be used to join")),
+    // In the protocol, `role` is the kind of holder, whereas `roles` are the holder's access rights.
+    let (role, proto_role) = match spec.holder_kind {
+        HolderKind::Node => (Role::Node, v1::Role::Node),
+        HolderKind::Host => (Role::Host, v1::Role::Host),
+        HolderKind::User => (Role::User, v1::Role::User),
+        HolderKind::Api => return Err(Failure::usage("an API token cannot be used to join")),
     };
     let token = credentials
         .pin()
         .and_then(|pin| JoinToken::generate(role, credentials.cluster(), pin))
-        .map_err(|error| Failure::new(Exit::Generic, "cannot make a token").cause(error.to_string()))?;
+        .map_err(|error| Failure::new(Exit::Generic, "cannot generate a token").cause(error.to_string()))?;
     let ttl_ms = spec.ttl_ms();
-    let answer = app
+    let response = app
         .client()?
         .mutate("create a token", spec.request_id, async |channel, request_id| {
             let request = CreateTokenRequest {
@@ -71,25 +75,26 @@ pub(crate) async fn create(app: &App, spec: TokenSpec) -> Result<(JoinToken, v1:
                 labels: spec.labels.iter().cloned().collect(),
                 token_id: token.id().to_owned(),
                 secret_sha256: token.secret_hash().to_vec().into(),
-                // Tells the node that the token will carry the pin from its response.
+                // Tells the node that this client will put the pin from the node's response into the token.
                 pins_answer: true,
                 roles: spec.roles.clone(),
             };
             client::tokens(channel).create_token(request).await
         })
         .await?;
-    if spec.roles.is_some() && answer.token.as_ref().is_none_or(|token| token.roles.is_none()) {
-        // The node has registered a token with all rights. Its secret is discarded here, so nobody can use it.
+    if spec.roles.is_some() && response.token.as_ref().is_none_or(|token| token.roles.is_none()) {
+        // The node is too old to know `roles`, so it ignored them and registered a token with all rights. Returning an error
+        // discards the token's secret, so nobody can use that token.
         return Err(Failure::new(Exit::Conflict, "cannot create a token with a role")
             .cause("this node does not support roles, and would grant all rights")
-            .next("update every node, then run stratavore cluster finalize"));
+            .next("update every node, then run `stratavore cluster finalize`"));
     }
-    // Prefer the pin from the response, because the cluster may have replaced the CA that this machine knows.
-    let pin = <[u8; 32]>::try_from(&answer.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);
-    Ok((token.pinning(pin), answer))
+    // Prefer the pin from the response, because the cluster might have replaced the CA that this machine knows.
+    let pin = <[u8; 32]>::try_from(&response.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);
+    Ok((token.with_pin(pin), response))
 }
 
-/// Returns a secret of 64 hexadecimal digits, of which 244 bits are random.
+/// Returns a random secret of 64 hexadecimal digits. It is made of two random UUIDs, which gives 244 random bits.
 pub(crate) fn new_secret() -> String {
     format!("{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple())
 }
@@ -98,11 +103,11 @@ pub(crate) fn sha256(secret: &str) -> [u8; 32] {
     Sha256::digest(secret).into()
 }
 
-/// Makes a token for REST calls and registers its hash.
+/// Creates an API token and registers its hash with the cluster.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn create_for_api(app: &App, spec: TokenSpec) -> Result<(String, v1::TokenInfo)> {
+pub(crate) async fn create_api_token(app: &App, spec: TokenSpec) -> Result<(String, v1::TokenInfo)> {
     // The prefix marks the text as an API token.
     let token = format!("sva1.{}", new_secret());
     let request = CreateTokenRequest {
@@ -116,6 +121,6 @@ pub(crate) async fn create_for_api(app: &App, spec: TokenSpec) -> Result<(String
     let call = async |channel, request_id| {
         client::tokens(channel).create_token(CreateTokenRequest { request_id, ..request.clone() }).await
     };
-    let answer = app.client()?.mutate("create a token", spec.request_id, call).await?;
-    Ok((token, answer.token.unwrap_or_default()))
+    let response = app.client()?.mutate("create a token", spec.request_id, call).await?;
+    Ok((token, response.token.unwrap_or_default()))
 }

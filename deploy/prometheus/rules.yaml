@@ -24,12 +24,12 @@ groups:
         expr: up{job="stratavore"} == 0
         for: 2m
         annotations:
-          summary: "{{ $labels.instance }} does not answer; `stratavore cluster status` says what one more loss would mean"
+          summary: "{{ $labels.instance }} does not answer; `stratavore cluster status` shows whether the cluster can survive another failure"
       - alert: StratavoreNoLeader
         expr: max(stratavore_raft_is_leader) == 0
         for: 1m
         annotations:
-          summary: "no node leads, so nothing can be launched or changed; `stratavore cluster status` says who is missing"
+          summary: "the cluster has no leader, so nothing can be launched or changed; `stratavore cluster status` shows which nodes are missing"
       - alert: StratavoreManyElections
         expr: max(delta(stratavore_raft_term[15m])) > 5
         annotations:
@@ -38,7 +38,7 @@ groups:
         expr: instance:stratavore_raft_sync_seconds:p99 > 0.1
         for: 10m
         annotations:
-          summary: "one in a hundred syncs of {{ $labels.instance }} takes more than 100 ms"
+          summary: "over 1 % of the disk syncs on {{ $labels.instance }} take more than 100 ms"
       - alert: StratavoreApplyDefect
         expr: increase(stratavore_raft_apply_defects_total[1h]) > 0
         annotations:
@@ -47,39 +47,39 @@ groups:
         expr: max by (host) (stratavore_host_up) == 0
         for: 5m
         annotations:
-          summary: "host {{ $labels.host }} is not ready; `stratavore runners --state lost` shows what it had"
+          summary: "host {{ $labels.host }} is not ready; `stratavore runners --state lost` lists its runners"
       - alert: StratavoreQueueStuck
         expr: max(stratavore_queue_length) > 0 unless sum(increase(stratavore_placements_total{result="placed"}[15m])) > 0
         for: 15m
         annotations:
-          summary: "runners wait for a host, and none is placed; `stratavore explain RUNNER` says what would make one fit"
+          summary: "runners are waiting for a host, and none has been placed; `stratavore explain RUNNER` shows why"
       - alert: StratavoreArchiveBehind
         expr: min_over_time(stratavore_store_unarchived_bytes[1h]) > 1e9
         annotations:
-          summary: "the archive has lacked more than 1 GB of the sessions on {{ $labels.instance }} for an hour"
+          summary: "for an hour, the archive has been missing more than 1 GB of the session data on {{ $labels.instance }}"
       - alert: StratavoreNodeQuarantined
         expr: stratavore_quarantined == 1
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} serves nothing: its state is not the majority's, and no other node's has replaced it yet"
+          summary: "{{ $labels.instance }} is quarantined: its state differs from the majority's, and it has not copied theirs yet"
       - alert: StratavoreStateRebuilt
         expr: increase(stratavore_state_rebuilds_total[1h]) > 0
         annotations:
-          summary: "{{ $labels.instance }} had another state than the majority and took theirs: look at its disk and its memory"
+          summary: "{{ $labels.instance }} had a state that differed from the majority's, and has copied theirs; check its disk and memory"
       - alert: StratavoreStateDisputed
         expr: stratavore_state_disputed == 1
         annotations:
-          summary: "{{ $labels.instance }} sees states that differ, and no majority agrees"
+          summary: "{{ $labels.instance }} reports that the nodes' states differ, and no majority agrees on one"
       # Only the leader exports the figures of history, and none does without Postgres and RabbitMQ.
       - alert: StratavoreHistoryBacklog
         expr: max(stratavore_history_backlog_bytes / stratavore_history_backlog_bytes_max) >= 0.5
         annotations:
-          summary: "half of the events that may wait do; at three quarters launches are refused. `stratavore health` says what they wait for"
+          summary: "the backlog of events is half full; launches are refused at three quarters. `stratavore health` shows the cause"
       - alert: StratavoreHistoryHeld
         expr: max(stratavore_projection_held) == 1
         for: 5m
         annotations:
-          summary: "nothing is written to Postgres for five minutes; `stratavore health database` says why"
+          summary: "nothing has been written to Postgres for five minutes; `stratavore health database` says why"
       - alert: StratavoreProjectionLag
         expr: max(stratavore_projection_lag_seconds) > 300
         for: 1m
@@ -93,14 +93,14 @@ groups:
         expr: max(stratavore_outbox_oldest_seconds) > 300
         for: 1m
         annotations:
-          summary: "a message waits for more than five minutes; `stratavore health messaging` says why"
+          summary: "a message has been waiting for RabbitMQ for more than five minutes; `stratavore health messaging` says why"
       - alert: StratavoreClockOff
         expr: stratavore_clock_off == 1
         for: 1m
         annotations:
-          summary: "the clock of {{ $labels.instance }} is more than 5 s off the other voters'"
+          summary: "the clock of {{ $labels.instance }} differs from the other voters' clocks by more than 5 s"
       - alert: StratavoreNotificationsFail
         expr: max(stratavore_notification_channels_failing) > 0
         for: 30m
         annotations:
-          summary: "somebody's notifications have failed for half an hour; `stratavore notify list --all` says whose and why"
+          summary: "a user's notifications have been failing for half an hour; `stratavore notify list --all` says whose and why"

@@ -39,14 +39,14 @@ tests:
           - exp_labels:
               instance: a
             exp_annotations:
-              summary: "a serves nothing: its state is not the majority's, and no other node's has replaced it yet"
+              summary: "a is quarantined: its state differs from the majority's, and it has not copied theirs yet"
       - eval_time: 1m
         alertname: StratavoreClockOff
         exp_alerts:
           - exp_labels:
               instance: b
             exp_annotations:
-              summary: "the clock of b is more than 5 s off the other voters'"
+              summary: "the clock of b differs from the other voters' clocks by more than 5 s"
       - eval_time: 3m
         alertname: StratavoreClockOff
         exp_alerts: []
@@ -72,7 +72,7 @@ tests:
         alertname: StratavoreHistoryBacklog
         exp_alerts:
           - exp_annotations:
-              summary: "half of the events that may wait do; at three quarters launches are refused. `stratavore health` says what they wait for"
+              summary: "the backlog of events is half full; launches are refused at three quarters. `stratavore health` shows the cause"
       - eval_time: 4m
         alertname: StratavoreHistoryHeld
         exp_alerts: []
@@ -80,7 +80,7 @@ tests:
         alertname: StratavoreHistoryHeld
         exp_alerts:
           - exp_annotations:
-              summary: "nothing is written to Postgres for five minutes; `stratavore health database` says why"
+              summary: "nothing has been written to Postgres for five minutes; `stratavore health database` says why"
       - eval_time: 3m
         alertname: StratavoreProjectionLag
         exp_alerts:
@@ -95,7 +95,7 @@ tests:
         alertname: StratavoreOutboxOld
         exp_alerts:
           - exp_annotations:
-              summary: "a message waits for more than five minutes; `stratavore health messaging` says why"
+              summary: "a message has been waiting for RabbitMQ for more than five minutes; `stratavore health messaging` says why"
       - eval_time: 5m
         alertname: StratavoreOutboxOld
         exp_alerts: []
@@ -136,13 +136,13 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, job: stratavore}
             exp_annotations:
-              summary: "a does not answer; `stratavore cluster status` says what one more loss would mean"
+              summary: "a does not answer; `stratavore cluster status` shows whether the cluster can survive another failure"
       - eval_time: 3m
         alertname: StratavoreNoLeader
         exp_alerts:
           - exp_labels: {}
             exp_annotations:
-              summary: "no node leads, so nothing can be launched or changed; `stratavore cluster status` says who is missing"
+              summary: "the cluster has no leader, so nothing can be launched or changed; `stratavore cluster status` shows which nodes are missing"
       - eval_time: 4m
         alertname: StratavoreNoLeader
         exp_alerts: []
@@ -172,7 +172,7 @@ tests:
         exp_alerts:
           - exp_labels: {host: h}
             exp_annotations:
-              summary: "host h is not ready; `stratavore runners --state lost` shows what it had"
+              summary: "host h is not ready; `stratavore runners --state lost` lists its runners"
       - eval_time: 5m
         alertname: StratavoreSlowDisk
         exp_alerts: []
@@ -181,7 +181,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a}
             exp_annotations:
-              summary: "one in a hundred syncs of a takes more than 100 ms"
+              summary: "over 1 % of the disk syncs on a take more than 100 ms"
       - eval_time: 40m
         alertname: StratavoreQueueStuck
         exp_alerts: []
@@ -190,7 +190,7 @@ tests:
         exp_alerts:
           - exp_labels: {}
             exp_annotations:
-              summary: "runners wait for a host, and none is placed; `stratavore explain RUNNER` says what would make one fit"
+              summary: "runners are waiting for a host, and none has been placed; `stratavore explain RUNNER` shows why"
       - eval_time: 50m
         alertname: StratavoreArchiveBehind
         exp_alerts: []
@@ -199,4 +199,4 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a}
             exp_annotations:
-              summary: "the archive has lacked more than 1 GB of the sessions on a for an hour"
+              summary: "for an hour, the archive has been missing more than 1 GB of the session data on a"

@@ -1,16 +1,16 @@
-//! The entry point of the state machine, which every node calls for each committed Raft entry. It runs the checks that all entries share,
-//! then calls the command's own code.
+//! The entry point of the state machine, which every node calls for each committed Raft entry. It runs the checks that all
+//! entries share, then calls the command's own code.
 //!
-//! The cluster remembers each recent request id with its reply in a dedup row, so that a retried request takes effect only once. Cluster
-//! time is the replicated clock, which follows the leader's timestamps in the log. The audit chain is the event log with each event hashed
-//! together with the previous one, which makes tampering detectable.
+//! The cluster remembers each recent request id with its reply in a *dedup row*, so that a retried request takes effect only
+//! once. *Cluster time* is the replicated clock, which follows the leader's timestamps in the Raft log. The *cluster version*
+//! says which features are in force; it is raised after all nodes have been upgraded.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::audit;
 use crate::changes::Changes;
 use crate::command::{BATCH_MAX, Command, NEWEST_CLUSTER_VERSION, Success, VERSION_6};
-use crate::dedup::{self, DedupRecord, StoredReply, v7_time};
+use crate::dedup::{self, DedupRecord, StoredReply, uuid_creation_time};
 use crate::entry::{Entry, LogPosition};
 use crate::event::EventKind;
 use crate::history;
@@ -23,19 +23,21 @@ use crate::time::Millis;
 use crate::tx::{Counters, Tx};
 
 /// Applies one committed entry, deterministically. It never unwinds: after a panic the entry is rolled back and refused with
-/// `internal_error`, and a `system.alert` event is emitted (rule P23 in docs/protocol.md). Any other refused entry is rolled back too; if a
-/// person sent it, an event records the refusal.
+/// `internal_error`, and a `system.alert` event is emitted (rule P23 in docs/protocol.md). Any other refused entry is rolled back
+/// too; if a person sent it, an event records the refusal.
 ///
 /// `changes` collects the changed rows, which the caller then persists.
-pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &Entry) -> Outcome {
-    // The counters number the events and queue positions within this entry. The parts of a batch share them.
+pub fn apply(state: &mut State, changes: &mut Changes, position: LogPosition, entry: &Entry) -> Outcome {
+    // The counters give sequence numbers to the events that this entry emits, and to the runners that it queues. A runner is a
+    // process that the cluster runs on a host. A batch is an entry that contains other entries, its parts. The parts share the
+    // counters.
     let mut counters = Counters::default();
     let Command::Batch(entries) = &entry.command else {
         return transact_catching_panics(
             state,
             changes,
-            at,
-            Stamped { entry, time: entry.at },
+            position,
+            TimestampedEntry { entry, time: entry.at },
             &mut counters,
             transact,
         );
@@ -48,14 +50,14 @@ pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &
     let mut events = Vec::new();
     let mut replies = Vec::with_capacity(entries.len());
     for part in entries {
-        // Use the leader's timestamp on the batch, because an entry inside it may come from a machine whose clock is wrong (rule P4).
-        // Clusters before version 6 use each part's own timestamp.
-        let time = if state.is_at(VERSION_6) { entry.at } else { part.at };
+        // Use the leader's timestamp on the batch, because a part might come from a machine whose clock is wrong (rule P4).
+        // Before cluster version 6, each part's timestamp is used instead.
+        let time = if state.is_version_at_least(VERSION_6) { entry.at } else { part.at };
         let outcome = transact_catching_panics(
             state,
             changes,
-            at,
-            Stamped { entry: part, time },
+            position,
+            TimestampedEntry { entry: part, time },
             &mut counters,
             transact,
         );
@@ -65,31 +67,35 @@ pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &
     Outcome { reply: Reply::Batch(replies), events }
 }
 
-/// An entry, or part of a batch, with its effective timestamp.
+/// An entry, or part of a batch, with the timestamp at which it is applied.
 #[derive(Clone, Copy)]
-pub(crate) struct Stamped<'a> {
+pub(crate) struct TimestampedEntry<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) time: Millis,
 }
 
-type Transact = fn(&mut State, &mut Changes, LogPosition, Stamped<'_>, &mut Counters) -> Outcome;
+/// The signature of [`transact`]. Tests substitute a function that panics.
+type Transact = fn(&mut State, &mut Changes, LogPosition, TimestampedEntry<'_>, &mut Counters) -> Outcome;
 
 /// Runs `transact`. If it panics, the entry is refused, and an alert event says so.
 fn transact_catching_panics(
     state: &mut State,
     changes: &mut Changes,
-    at: LogPosition,
-    stamped: Stamped<'_>,
+    position: LogPosition,
+    timestamped: TimestampedEntry<'_>,
     counters: &mut Counters,
     transact: Transact,
 ) -> Outcome {
-    // `AssertUnwindSafe` holds: `Tx` undoes its writes while unwinding, and changes `changes` and `counters` only when it commits.
-    let attempt = catch_unwind(AssertUnwindSafe(|| transact(state, changes, at, stamped, counters)));
+    // `AssertUnwindSafe` is justified: `Tx` undoes its writes while unwinding, and modifies `changes` and `counters` only when it
+    // commits.
+    let attempt =
+        catch_unwind(AssertUnwindSafe(|| transact(state, changes, position, timestamped, counters)));
     attempt.unwrap_or_else(|_| {
-        let mut tx = Tx::begin(state, at, stamped, *counters);
-        let entry = stamped.entry;
+        let mut tx = Tx::begin(state, position, timestamped, *counters);
+        let entry = timestamped.entry;
         let reason = format!("{} by {} hit a defect and was refused", entry.command.name(), entry.actor);
-        tx.event(EventKind::SystemAlert, &reason);
+        tx.emit_event(EventKind::SystemAlert, &reason);
+        // This is the outcome that the audit trail records for the request.
         tx.outcome = audit::REFUSED;
         Outcome { reply: Reply::Rejected(Rejected::internal_error()), events: tx.commit(changes, counters) }
     })
@@ -99,15 +105,16 @@ fn transact_catching_panics(
 fn transact(
     state: &mut State,
     changes: &mut Changes,
-    at: LogPosition,
-    stamped: Stamped<'_>,
+    position: LogPosition,
+    timestamped: TimestampedEntry<'_>,
     counters: &mut Counters,
 ) -> Outcome {
-    let mut tx = Tx::begin(state, at, stamped, *counters);
-    let reply = match check_and_apply(&mut tx, stamped.entry) {
-        Ok(Decision::Replayed(reply)) => return Outcome { reply, events: Vec::new() },
-        Ok(Decision::Done(reply)) => reply,
-        // This request was refused because the event log is full, so the refusal must not add an event (rule P26).
+    let mut tx = Tx::begin(state, position, timestamped, *counters);
+    let reply = match check_and_apply(&mut tx, timestamped.entry) {
+        Ok(Accepted::Replayed(reply)) => return Outcome { reply, events: Vec::new() },
+        Ok(Accepted::Applied(reply)) => reply,
+        // The *history backlog* holds the events that have not been exported yet. This request was refused because the backlog is
+        // too full, so the refusal must not add another event (rule P26).
         Err(rejected) if rejected.code == Code::HistoryBacklog => {
             return Outcome { reply: Reply::Rejected(rejected), events: Vec::new() };
         }
@@ -119,26 +126,29 @@ fn transact(
     Outcome { reply, events: tx.commit(changes, counters) }
 }
 
-enum Decision {
+/// The result of an entry that was not refused.
+enum Accepted {
     /// The command was applied now.
-    Done(Reply),
+    Applied(Reply),
     /// The request is a retry. It gets the remembered reply, and nothing is applied (rule P25).
     Replayed(Reply),
 }
 
-fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected> {
+fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Accepted, Rejected> {
     check_term(tx, entry)?;
     check_actor(tx, entry)?;
     check_version(tx, &entry.command)?;
-    // A dedup row is kept only if the entry has a request id and its command has a hash, by which a retry is recognised.
+    // A retry is recognised by its request id and by the hash of the command's content. Only the commands that users send with a
+    // request id provide that hash. Other entries get no dedup row.
     let dedup_identity = entry.request_id.zip(entry.command.payload_hash());
     if let Some((request_id, payload)) = dedup_identity {
-        if let Some(row) = tx.state().dedup(&entry.actor, request_id) {
-            return replay(tx, row, &payload).map(Decision::Replayed);
+        if let Some(row) = tx.state().dedup_row(&entry.actor, request_id) {
+            return replay(tx, row, &payload).map(Accepted::Replayed);
         }
         check_request_id(tx, request_id)?;
     }
     history::check_backlog(tx, &entry.command)?;
+    // `check_actor` has checked the kind of sender. If the sender is a user, the user's roles must allow the command too.
     crate::role::check(tx.state(), &entry.actor, &entry.command)?;
     // `stored` is the short form of the reply that is remembered for retries.
     let Success { reply, stored } = entry.command.apply(tx)?;
@@ -146,10 +156,10 @@ fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected>
         let (actor, at) = (entry.actor.clone(), tx.now());
         tx.put(Row::from(DedupRecord { actor, request_id, payload, at, reply: stored }));
     }
-    Ok(Decision::Done(reply))
+    Ok(Accepted::Applied(reply))
 }
 
-/// Refuses a decision of the leader that was appended in a later Raft term than the one in which it was made (rule P7).
+/// Refuses a command that a leader decided on in one Raft term, but that was appended to the log in another term (rule P7).
 fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     match entry.term {
         Some(term) if term != tx.position.term => {
@@ -157,33 +167,35 @@ fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
             Err(Rejected::new(Code::StaleTerm, message, "the new leader decides again by itself"))
         }
         None if entry.command.needs_term() => {
-            let message = format!("{} names no term", entry.command.name());
+            let message =
+                format!("{} does not state the Raft term in which it was decided", entry.command.name());
             Err(Rejected::new(Code::StaleTerm, message, "only the leader decides this"))
         }
         _ => Ok(()),
     }
 }
 
-/// Refuses a command that is newer than the cluster version, because some node may be unable to apply it (rule P22).
+/// Refuses a command that is newer than the cluster version, because some node might be unable to apply it (rule P22).
 fn check_version(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
     let version = tx.state().cluster().map_or(NEWEST_CLUSTER_VERSION, |cluster| cluster.version);
+    // `since` is the lowest cluster version that allows the command.
     if command.since() <= version {
         return Ok(());
     }
-    let (name, since) = (command.name(), command.since());
-    let message = format!("{name} needs cluster version {since}, and this cluster is at {version}");
-    let next = "update every node, then run `stratavore cluster finalize`";
-    Err(Rejected::new(Code::NotFinalized, message, next))
+    let (name, required) = (command.name(), command.since());
+    let message = format!("{name} needs cluster version {required}, and this cluster is at {version}");
+    let advice = "update every node, then run `stratavore cluster finalize`";
+    Err(Rejected::new(Code::NotFinalized, message, advice))
 }
 
-/// Refuses an entry unless the cluster exists, and the entry's sender is registered and may send this kind of command.
+/// Refuses an entry unless the cluster exists, and the entry's sender is registered and is allowed to send this kind of command.
 fn check_actor(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     let state = tx.state();
     match (state.cluster().is_some(), &entry.command) {
         (false, Command::InitCluster(_)) => return Ok(()),
         (false, _) => {
-            let next = "create it with `stratavored init`";
-            return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", next));
+            let advice = "create it with `stratavored init`";
+            return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", advice));
         }
         (true, _) => {}
     }
@@ -204,30 +216,32 @@ fn check_actor(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     Err(Rejected::new(Code::NotAllowed, message, "use a user's identity"))
 }
 
-/// Refuses a new request id when the dedup table is full, or when the time in the id is too far from cluster time. An id that is too old
-/// may belong to a request that was applied and has since been forgotten (rule P25).
+/// Refuses a new request id when the dedup table is full, or when the time in the id is too far from cluster time. An id that is
+/// too old might belong to a request that was applied and has since been forgotten (rule P25).
+///
+/// The messages are shown to the user, so "this machine" in them means the client's machine, which made the request id.
 fn check_request_id(tx: &Tx<'_>, request_id: uuid::Uuid) -> Result<(), Rejected> {
     let clock = tx.state().clock();
-    if tx.state().dedup_rows() >= dedup::ROWS_MAX {
+    if tx.state().dedup_row_count() >= dedup::ROWS_HARD_LIMIT {
         let message = "too many request ids are remembered at the moment";
         return Err(Rejected::new(Code::TooMany, message, "retry in a minute"));
     }
-    let Some(id_time) = v7_time(&request_id) else { return Ok(()) };
-    // The replies to requests from before `dedup_floor` may have been forgotten.
-    if id_time < clock.dedup_floor || id_time < clock.now.minus(dedup::WINDOW_MS) {
+    let Some(id_time) = uuid_creation_time(&request_id) else { return Ok(()) };
+    // The replies to requests from before `dedup_floor` might have been forgotten.
+    if id_time < clock.dedup_floor || id_time < clock.now.minus(dedup::DEDUP_KEPT_MS) {
         let message = format!(
-            "by this machine's clock the request is {} older than the cluster's time, and one so old is not \
+            "by this machine's clock the request is {} older than the cluster's time, and such old requests are not \
              remembered: its outcome is unknown",
             format_duration(clock.now.since(id_time))
         );
-        let next = format!(
+        let advice = format!(
             "{CLOCK_ADVICE}; if the request really is that old, check whether it took effect, and if not \
                             repeat it with a new request id"
         );
-        let refused = Rejected::new(Code::RequestIdExpired, message, next);
-        return Err(refused.field("request_id").with_cluster_time(clock.now));
+        let refused = Rejected::new(Code::RequestIdExpired, message, advice);
+        return Err(refused.with_field("request_id").with_cluster_time(clock.now));
     }
-    if id_time > clock.now.plus(dedup::WINDOW_MS) {
+    if id_time > clock.now.plus(dedup::DEDUP_KEPT_MS) {
         let ahead = format_duration(id_time.since(clock.now));
         let message = format!(
             "this machine's clock, which the request id is made from, is {ahead} ahead of the \
@@ -238,9 +252,10 @@ fn check_request_id(tx: &Tx<'_>, request_id: uuid::Uuid) -> Result<(), Rejected>
     Ok(())
 }
 
-/// The advice when the client's clock and cluster time differ. It covers both cases, since neither side knows which clock is right.
+/// The advice when the client's clock and cluster time differ. It says how to correct either clock, since it is unknown which one
+/// is wrong.
 const CLOCK_ADVICE: &str = "set this machine's clock, and repeat the command; if that clock is right, the cluster's time is \
-                           wrong: `stratavore cluster clock reset`";
+                           wrong: run `stratavore cluster clock reset`";
 
 /// A human-readable duration, in the largest unit that is precise enough.
 fn format_duration(ms: u64) -> String {
@@ -250,15 +265,16 @@ fn format_duration(ms: u64) -> String {
     unit.map_or_else(|| format!("{} seconds", ms / 1000), |(length, name)| format!("{} {name}", ms / length))
 }
 
-/// Rebuilds the reply that a dedup row remembers. `payload` is the hash of the retried command, and must match that of the original.
-fn replay(tx: &Tx<'_>, row: &DedupRecord, payload: &[u8; 32]) -> Result<Reply, Rejected> {
-    if row.payload != *payload {
+/// Rebuilds the reply that a dedup row remembers. `payload_hash` is the hash of the retried command, and must match that of the
+/// original.
+fn replay(tx: &Tx<'_>, row: &DedupRecord, payload_hash: &[u8; 32]) -> Result<Reply, Rejected> {
+    if row.payload != *payload_hash {
         let message = format!("request id {} was used for another request", row.request_id);
-        let next = "make a new request id for every new request";
-        return Err(Rejected::new(Code::RequestIdConflict, message, next).field("request_id"));
+        let advice = "make a new request id for every new request";
+        return Err(Rejected::new(Code::RequestIdConflict, message, advice).with_field("request_id"));
     }
-    // The dedup row of a request with many runners stores only their count. Their ids are then found through the runners' rows, which carry
-    // the request id.
+    // If a request launched or stopped many runners, its dedup row stores only their count. Their ids are then found through the
+    // runners' rows, which carry the request id.
     let runner_ids = |runners: &[crate::RunnerId], count: u32| {
         if runners.len() as u64 == u64::from(count) {
             return runners.to_vec();

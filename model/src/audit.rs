@@ -1,13 +1,17 @@
-//! The audit chain, which makes tampering with the event log detectable. Each event has a hash, its link, and the first event of a person's
-//! request also records that request.
+//! The audit chain, which makes tampering with the event log detectable. Each event carries a hash, which is called its *link*.
+//! When a person's request causes events, the first of them also carries an [`AuditRecord`] that describes the request.
 //!
-//! A link is the SHA-256 of the previous link and the event's canonical bytes. Those are a deterministic serialisation of the event,
-//! including its id, actor and command.
+//! A link is the SHA-256 of the previous link followed by the event's *canonical bytes*. These bytes are a deterministic
+//! serialisation of the event, including its id, its actor (who caused it) and its command.
 //!
-//! The event log is counted and trimmed in *segments*, which are runs of consecutive events. Each segment's row stores two links. The link
-//! before its first event lets a trimmed log be verified. The link of its last event puts the newest link into snapshots and backups.
+//! The event log is divided into *segments*, which are runs of consecutive events, and is trimmed by whole segments. For each
+//! segment, the replicated state stores two links:
 //!
-//! The text written here is hashed into links, so the wording for an existing cluster version must never change (rule P22 in
+//! - The link that precedes the segment's first event. Verification starts from it once older segments have been trimmed.
+//! - The link of the segment's last event. Snapshots and backups of the state therefore always contain the newest link.
+//!
+//! The texts in an [`AuditRecord`] are hashed into links, and nodes of different releases must compute the same links. Their
+//! wording can therefore change only with a new *cluster version*, the number that says which features are in force (rule P22 in
 //! docs/protocol.md).
 
 use std::borrow::Cow;
@@ -37,13 +41,13 @@ pub struct ChainRecord {
     pub head: Link,
 }
 
-/// A request by a person, or by a program with a person's identity.
+/// Describes a request that was made by a person, or by a program with a person's identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AuditRecord {
     /// The command's name.
     pub verb: Cow<'static, str>,
-    /// Space-separated `name=value` pairs, at most [`TEXT_BYTES_MAX`] bytes. No secrets: only the names of environment variables, and
-    /// the identifiers of keys and tokens.
+    /// Space-separated `name=value` pairs, at most [`TEXT_BYTES_MAX`] bytes. They contain no secrets: an environment variable
+    /// appears only by its name, and a key or access token only by its identifier.
     pub arguments: String,
     /// `done` or `refused`.
     pub outcome: Cow<'static, str>,
@@ -52,16 +56,18 @@ pub struct AuditRecord {
 /// The outcome of a request that was applied.
 pub(crate) const DONE: &str = "done";
 
-/// The outcome of a request that was refused. It omits the reason, because a reworded message in a later version would otherwise change the
-/// replicated state (rule P22).
+/// The outcome of a request that was refused. It omits the reason, because a reworded message in a later version would otherwise
+/// change the replicated state (rule P22).
 pub(crate) const REFUSED: &str = "refused";
 
-/// The suffix of arguments that were truncated. Complete arguments never end like this, because a value with a space is quoted.
+/// The suffix of arguments that were truncated. Complete arguments never end like this, because a value that contains a space is
+/// quoted, and so ends in `"`.
 const TRUNCATION_MARK: &str = " [truncated]";
 
 impl AuditRecord {
-    /// Builds the record of a command. With `mark_truncation`, arguments that are too long end in [`TRUNCATION_MARK`].
-    pub(crate) fn of(command: &Command, outcome: &'static str, mark_truncation: bool) -> Self {
+    /// Builds the record of a command. Arguments that are too long are truncated. With `mark_truncation`, which is true from
+    /// cluster version 6 on, they then end in [`TRUNCATION_MARK`].
+    pub(crate) fn from_command(command: &Command, outcome: &'static str, mark_truncation: bool) -> Self {
         let mut arguments = Arguments(String::with_capacity(128));
         command.audit_arguments(&mut arguments);
         let mut arguments = arguments.0;
@@ -77,22 +83,22 @@ pub(crate) fn is_chain_started(state: &State) -> bool {
     state.cluster().is_some()
 }
 
-/// The link of the event with these canonical bytes.
-pub(crate) fn link(before: &Link, event: &[u8]) -> Link {
-    canonical::sha256([before, event])
+/// Computes the link of an event from the previous link and the canonical bytes of the event.
+pub(crate) fn compute_link(previous: &Link, event_bytes: &[u8]) -> Link {
+    canonical::sha256([previous, event_bytes])
 }
 
 impl RecordedEvent {
-    /// This event's link when it follows `before`.
+    /// Computes the link that this event has if the previous link is `previous`.
     #[must_use]
-    pub fn link_after(&self, before: &Link) -> Link {
-        link(before, &self.canonical())
+    pub fn link_after(&self, previous: &Link) -> Link {
+        compute_link(previous, &self.canonical_bytes())
     }
 
     /// The bytes that the link hashes: every field of the event except the link itself.
     #[must_use]
-    pub fn canonical(&self) -> Vec<u8> {
-        canonical::bytes(self)
+    pub fn canonical_bytes(&self) -> Vec<u8> {
+        canonical::to_bytes(self)
     }
 }
 
@@ -103,7 +109,7 @@ impl State {
         self.segments().next_back().and_then(|newest| newest.chain).map(|chain| chain.head)
     }
 
-    /// The link before the event `first`; `None` unless a segment of the audit chain begins with that event.
+    /// Returns the link that precedes the event `first`. Returns `None` unless `first` begins a segment that has links.
     #[must_use]
     pub fn link_before(&self, first: EventId) -> Option<Link> {
         self.segments()
@@ -133,29 +139,30 @@ impl Arguments {
     }
 
     /// Adds user-supplied values, separated by commas and quoted where needed. Adds nothing if there are none.
-    pub(crate) fn add_quoted(&mut self, name: &str, words: impl IntoIterator<Item = impl AsRef<str>>) {
-        for (at, word) in words.into_iter().enumerate() {
-            if at == 0 {
+    pub(crate) fn add_quoted(&mut self, name: &str, values: impl IntoIterator<Item = impl AsRef<str>>) {
+        for (index, value) in values.into_iter().enumerate() {
+            if index == 0 {
                 self.push_name(name);
             } else {
                 self.0.push(',');
             }
-            self.push_word(word.as_ref());
+            self.push_value(value.as_ref());
             if self.0.len() > TEXT_BYTES_MAX {
                 return;
             }
         }
     }
 
-    /// Writes the word, in quotes if it would otherwise be ambiguous. Does not use `{:?}`, whose escaping differs between compilers.
-    fn push_word(&mut self, word: &str) {
-        let plain = |byte: u8| (byte > b' ') & !matches!(byte, 0x7f | b'"' | b',' | b'\\');
+    /// Writes the value, in quotes if it would otherwise be ambiguous. Does not use `{:?}`, whose escaping differs between Rust
+    /// versions.
+    fn push_value(&mut self, value: &str) {
+        let is_plain = |byte: u8| (byte > b' ') & !matches!(byte, 0x7f | b'"' | b',' | b'\\');
         // `fold` and `&` avoid short-circuiting, so that the compiler can check many bytes at once.
-        if !word.is_empty() && word.bytes().fold(true, |all, byte| all & plain(byte)) {
-            return self.0.push_str(word);
+        if !value.is_empty() && value.bytes().fold(true, |all, byte| all & is_plain(byte)) {
+            return self.0.push_str(value);
         }
         self.0.push('"');
-        for char in word.chars() {
+        for char in value.chars() {
             match char {
                 '"' | '\\' => self.0.extend(['\\', char]),
                 '\0'..'\u{20}' | '\u{7f}' => write!(self.0, "\\x{:02x}", u32::from(char)).unwrap_or_default(),
@@ -168,6 +175,8 @@ impl Arguments {
 
 #[cfg(test)]
 mod tests {
+    //! `Lab` is an in-memory cluster. A test name that begins with `i15` refers to invariant I15 in docs/protocol.md.
+
     use super::*;
     use crate::command::{CreateProject, EventRetention, SetQuota, Trim};
     use crate::event::EventKind;
@@ -183,19 +192,19 @@ mod tests {
         }) && lab.state.audit_head() == Some(before)
     }
 
-    fn newest(lab: &Lab) -> (EventKind, Option<AuditRecord>) {
+    fn newest_kind_and_audit(lab: &Lab) -> (EventKind, Option<AuditRecord>) {
         let event = lab.changes.events().last().unwrap();
         (event.kind, event.audit.as_deref().cloned())
     }
 
-    fn record(verb: &'static str, arguments: &str, outcome: &'static str) -> Option<AuditRecord> {
+    fn audit_record(verb: &'static str, arguments: &str, outcome: &'static str) -> Option<AuditRecord> {
         Some(AuditRecord { verb: verb.into(), arguments: arguments.into(), outcome: outcome.into() })
     }
 
     #[test]
     fn i15_every_event_is_chained_whoever_caused_it() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 2).unwrap();
         let runners = lab.launch("web", 3);
         lab.assign(runners[0], host).unwrap();
@@ -208,33 +217,34 @@ mod tests {
     fn a_persons_command_is_recorded_on_its_first_event() {
         let mut lab = Lab::new();
         lab.create_project("web", 2).unwrap();
-        let before = lab.changes.events().len();
+        let count_before = lab.changes.events().len();
         lab.launch("web", 2);
-        let events = &lab.changes.events()[before..];
+        let events = &lab.changes.events()[count_before..];
         assert!(events.len() > 1 && events[1..].iter().all(|event| event.audit.is_none()));
-        assert_eq!(events[0].audit.as_deref().cloned(), record("launch", "project=web count=2", DONE));
+        assert_eq!(events[0].audit.as_deref().cloned(), audit_record("launch", "project=web count=2", DONE));
     }
 
     #[test]
-    fn refused_and_ineffective_commands_are_audited() {
+    fn commands_that_are_refused_or_change_nothing_are_audited() {
         let mut lab = Lab::new();
-        lab.host("a", 4);
+        lab.add_connected_host("a", 4);
         let before = lab.state.clone();
         assert_eq!(lab.set_quota("nothing", 4).unwrap_err().code, Code::ProjectNotFound);
-        let refused = record("set_quota", "project=nothing max_runners=4", REFUSED);
-        assert_eq!(newest(&lab), (EventKind::CommandRefused, refused));
-        let other_rows = |state: &State| {
+        let refused = audit_record("set_quota", "project=nothing max_runners=4", REFUSED);
+        assert_eq!(newest_kind_and_audit(&lab), (EventKind::CommandRefused, refused));
+        let rows_except_segments = |state: &State| {
             state.rows().filter(|row| row.table() != crate::Table::Segment).collect::<Vec<_>>()
         };
-        assert_eq!(other_rows(&lab.state), other_rows(&before));
+        assert_eq!(rows_except_segments(&lab.state), rows_except_segments(&before));
+        // This command is accepted but changes nothing, because the host is not cordoned (closed to new work).
         lab.cordon("a", false).unwrap();
-        let applied = record("cordon_host", "host=a cordoned=false", DONE);
-        assert_eq!(newest(&lab), (EventKind::CommandApplied, applied));
+        let applied = audit_record("cordon_host", "host=a cordoned=false", DONE);
+        assert_eq!(newest_kind_and_audit(&lab), (EventKind::CommandApplied, applied));
         // Refusals of commands from nodes and hosts are routine, and are not recorded.
-        let events = lab.changes.events().len();
+        let event_count = lab.changes.events().len();
         let quota = SetQuota { project: "web".parse().unwrap(), max_runners: 1 };
         lab.as_node(Command::SetQuota(quota)).unwrap_err();
-        assert_eq!(lab.changes.events().len(), events);
+        assert_eq!(lab.changes.events().len(), event_count);
     }
 
     #[test]
@@ -242,11 +252,11 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 2).unwrap();
         // A new request id, which is a UUID v7.
-        let request = lab.v7(0);
-        lab.launch_with_request("web", request).unwrap();
-        let events = lab.changes.events().len();
-        lab.launch_with_request("web", request).unwrap();
-        assert_eq!(lab.changes.events().len(), events);
+        let request_id = lab.request_id_with_age(0);
+        lab.launch_with_request("web", request_id).unwrap();
+        let event_count = lab.changes.events().len();
+        lab.launch_with_request("web", request_id).unwrap();
+        assert_eq!(lab.changes.events().len(), event_count);
     }
 
     #[test]
@@ -255,8 +265,8 @@ mod tests {
         lab.create_project("web", 2).unwrap();
         let mut launch = lab.launch_command("web", 1);
         launch.spec.env = vec![("API_KEY".into(), "sk-secret".into()), ("B".into(), "sk-secret".into())];
-        lab.user(Command::Launch(launch)).unwrap();
-        let token = lab.token(Role::User);
+        lab.apply_as_admin(Command::Launch(launch)).unwrap();
+        let token = lab.create_token(Role::User);
         let audited: Vec<_> =
             lab.changes.events().iter().filter_map(|event| event.audit.as_deref()).collect();
         let [.., launched, created] = audited[..] else { panic!("{audited:?}") };
@@ -275,7 +285,7 @@ mod tests {
             max_memory_bytes: 0,
             time_zone: String::new(),
         };
-        let audited = AuditRecord::of(&Command::CreateProject(create), DONE, true).arguments;
+        let audited = AuditRecord::from_command(&Command::CreateProject(create), DONE, true).arguments;
         let command = r#"command=sh,"a,b","\"\x0aé\\","""#;
         assert_eq!(audited, format!(r#"project=web path="/srv/a b" max_runners=1 {command}"#));
         let long = CreateProject {
@@ -289,7 +299,8 @@ mod tests {
         };
         for mark_truncation in [false, true] {
             let audited =
-                AuditRecord::of(&Command::CreateProject(long.clone()), DONE, mark_truncation).arguments;
+                AuditRecord::from_command(&Command::CreateProject(long.clone()), DONE, mark_truncation)
+                    .arguments;
             assert!((TEXT_BYTES_MAX - 3..=TEXT_BYTES_MAX).contains(&audited.len()), "{}", audited.len());
             assert_eq!(audited.ends_with(TRUNCATION_MARK), mark_truncation);
         }
@@ -298,16 +309,20 @@ mod tests {
     #[test]
     fn a_trimmed_log_can_still_be_verified() {
         let mut lab = Lab::new();
-        lab.checked = false;
+        // Checking the invariants after each of the many commands would be slow, so they are checked once at the end.
+        lab.checks_invariants = false;
         lab.create_project("web", 5).unwrap();
         for _ in 0..3000 {
             lab.set_quota("web", 7).unwrap();
         }
         let events = EventRetention { age_ms: 0, count: 500, bytes: 0 };
-        lab.system(Command::Trim(Trim { elapsed_ms: 0, events })).unwrap();
+        lab.apply_as_system(Command::Trim(Trim { elapsed_ms: 0, events })).unwrap();
         let first = lab.state.segments().next().unwrap().first;
-        let kept = lab.changes.events().iter().position(|event| event.id == first).unwrap();
-        assert!(kept > 0 && is_unbroken(&lab, kept, lab.state.link_before(first).unwrap()));
+        let first_kept_index = lab.changes.events().iter().position(|event| event.id == first).unwrap();
+        assert!(
+            first_kept_index > 0
+                && is_unbroken(&lab, first_kept_index, lab.state.link_before(first).unwrap())
+        );
         assert_eq!(crate::invariant::check(&lab.state), []);
     }
 

@@ -1,30 +1,30 @@
-//! Canonical bytes: a serde format with exactly one serialisation for each value, so that all nodes compute the same hashes and sizes. It
-//! is used to hash the state (rule P24 in docs/protocol.md), to recognise a retried request (rule P25) and to measure the event log
-//! (rule P26).
+//! Canonical bytes: a serde format with exactly one serialisation for each value, so that all nodes compute the same hashes and
+//! sizes. It is used to hash the replicated state (rule P24 in docs/protocol.md), to recognise a retried request (rule P25) and
+//! to measure the size of the stored events (rule P26).
 //!
-//! Integers are little-endian and of fixed width. Text, sequences and maps begin with their length, an option with one tag byte, and an
-//! enum with the number of its variant. Field names are not encoded, so the order of fields matters.
+//! Integers are little-endian and of fixed width. Text, sequences and maps begin with their length, an option with one tag byte,
+//! and an enum with the number of its variant. Field names are not encoded, so the order of fields matters.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use serde::ser::{self, Serialize};
 
-/// The format's version, which is the first byte of every encoding. Changing any record's fields or this encoding requires a new version
-/// (rule P22).
+/// The format's version, which is the first byte of every encoding. A change to the encoding, or to the fields of an encoded
+/// type, requires a new version (rule P22). For the exception, see `is_zero`.
 pub const VERSION: u8 = 1;
 
-/// The canonical bytes of a value.
+/// Encodes a value as canonical bytes.
 #[must_use]
-pub fn bytes(value: &impl Serialize) -> Vec<u8> {
+pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     out.push(VERSION);
-    // This serializer fails only for unsupported types, never for particular values, and the types here are this crate's own.
+    // This serializer fails only for unsupported types, never for particular values. Callers pass only supported types.
     let encoded = value.serialize(&mut Encoder { out: &mut out });
     debug_assert!(encoded.is_ok(), "{encoded:?}");
     out
 }
 
-/// For `skip_serializing_if`: a field that a later version added is left out while it has its default value, so that the hashes of older
-/// rows stay the same.
+/// Whether `value` is its type's default, such as zero. Fields that were added in a later release use this with
+/// `skip_serializing_if`, so that values stored before that release keep their hashes.
 pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -32,7 +32,7 @@ pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
 /// SHA-256 over the canonical bytes.
 #[must_use]
 pub fn hash(value: &impl Serialize) -> [u8; 32] {
-    sha256([&bytes(value)])
+    sha256([&to_bytes(value)])
 }
 
 /// SHA-256 over the concatenated parts.
@@ -72,7 +72,8 @@ impl Encoder<'_> {
     }
 }
 
-macro_rules! fixed_width {
+/// Defines the serde methods for integers.
+macro_rules! integer_methods {
     ($($method:ident $type:ty,)*) => {
         $(fn $method(self, value: $type) -> Result<(), NotCanonical> {
             self.out.extend_from_slice(&value.to_le_bytes());
@@ -92,7 +93,7 @@ impl ser::Serializer for &mut Encoder<'_> {
     type SerializeStruct = Self;
     type SerializeStructVariant = Self;
 
-    fixed_width! {
+    integer_methods! {
         serialize_i8 i8, serialize_i16 i16, serialize_i32 i32, serialize_i64 i64,
         serialize_u8 u8, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64,
     }
@@ -218,8 +219,8 @@ impl ser::Serializer for &mut Encoder<'_> {
     }
 }
 
-/// Implements the serde traits for values with unnamed parts, which are written one after the other.
-macro_rules! compound {
+/// Implements the serde traits for sequences and tuples. Their elements are written one after the other.
+macro_rules! impl_for_elements {
     ($($trait:ident :: $method:ident,)*) => {
         $(impl ser::$trait for &mut Encoder<'_> {
             type Ok = ();
@@ -236,7 +237,7 @@ macro_rules! compound {
     };
 }
 
-compound! {
+impl_for_elements! {
     SerializeSeq::serialize_element,
     SerializeTuple::serialize_element,
     SerializeTupleStruct::serialize_field,
@@ -244,7 +245,7 @@ compound! {
 }
 
 /// Implements the serde traits for values with named fields. The names are left out.
-macro_rules! compound_named {
+macro_rules! impl_for_named_fields {
     ($($trait:ident,)*) => {
         $(impl ser::$trait for &mut Encoder<'_> {
             type Ok = ();
@@ -261,7 +262,7 @@ macro_rules! compound_named {
     };
 }
 
-compound_named! { SerializeStruct, SerializeStructVariant, }
+impl_for_named_fields! { SerializeStruct, SerializeStructVariant, }
 
 impl ser::SerializeMap for &mut Encoder<'_> {
     type Ok = ();
@@ -287,26 +288,26 @@ mod tests {
     use super::*;
 
     #[derive(serde::Serialize)]
-    enum Choice {
-        Plain,
-        Held(u16),
-        Named { a: Option<u8> },
+    enum Sample {
+        Unit,
+        Newtype(u16),
+        Struct { a: Option<u8> },
     }
 
     #[test]
     fn values_encode_to_the_expected_bytes() {
-        assert_eq!(bytes(&"ab"), [1, 2, 0, 0, 0, 0, 0, 0, 0, b'a', b'b']);
-        assert_eq!(bytes(&Choice::Plain), [1, 0, 0, 0, 0]);
-        assert_eq!(bytes(&Choice::Held(258)), [1, 1, 0, 0, 0, 2, 1]);
-        assert_eq!(bytes(&Choice::Named { a: Some(7) }), [1, 2, 0, 0, 0, 1, 7]);
-        assert_eq!(bytes(&Choice::Named { a: None }), [1, 2, 0, 0, 0, 0]);
+        assert_eq!(to_bytes(&"ab"), [1, 2, 0, 0, 0, 0, 0, 0, 0, b'a', b'b']);
+        assert_eq!(to_bytes(&Sample::Unit), [1, 0, 0, 0, 0]);
+        assert_eq!(to_bytes(&Sample::Newtype(258)), [1, 1, 0, 0, 0, 2, 1]);
+        assert_eq!(to_bytes(&Sample::Struct { a: Some(7) }), [1, 2, 0, 0, 0, 1, 7]);
+        assert_eq!(to_bytes(&Sample::Struct { a: None }), [1, 2, 0, 0, 0, 0]);
     }
 
     #[test]
     fn adjacent_strings_are_encoded_unambiguously() {
-        assert_ne!(bytes(&("ab", "c")), bytes(&("a", "bc")));
-        assert_ne!(bytes(&vec!["a"]), bytes(&vec!["a", ""]));
-        let one = BTreeMap::from([("k", "v")]);
-        assert_ne!(bytes(&one), bytes(&BTreeMap::from([("kv", "")])));
+        assert_ne!(to_bytes(&("ab", "c")), to_bytes(&("a", "bc")));
+        assert_ne!(to_bytes(&vec!["a"]), to_bytes(&vec!["a", ""]));
+        let map = BTreeMap::from([("k", "v")]);
+        assert_ne!(to_bytes(&map), to_bytes(&BTreeMap::from([("kv", "")])));
     }
 }

@@ -1,5 +1,6 @@
-//! Collects what applying Raft entries has done: the changed rows and the new events. The Raft state store persists them in one atomic
-//! write. A row is one record of the replicated state.
+//! Collects the effects of applying Raft entries: the changed rows and the new events. A *row* is one record of the replicated
+//! state. An *event* is a record of something that happened, and is kept in the event log. The node writes these changes to its
+//! database in one atomic write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +20,13 @@ pub struct Change {
 /// The new content of each changed row; `None` for a deleted row.
 pub type Rows = BTreeMap<RowKey, Option<Row>>;
 
-/// All changes since the last [`Changes::take`]. Persisting them together with the last applied log id keeps the database equal to the
-/// state in memory.
+/// All changes since the last [`Changes::take`]. The node persists them together with the id of the last applied Raft entry,
+/// which keeps its database equal to the state in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Changes {
     rows: Rows,
     events: Vec<Arc<RecordedEvent>>,
-    trim_events_before: Option<EventId>,
+    first_kept_event: Option<EventId>,
 }
 
 impl Changes {
@@ -38,15 +39,15 @@ impl Changes {
     /// Whether there is nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.events.is_empty() && self.trim_events_before.is_none()
+        self.rows.is_empty() && self.events.is_empty() && self.first_kept_event.is_none()
     }
 
-    /// The touched rows in key order, each once, with their newest content.
+    /// The changed rows in key order, each once, with their newest content.
     pub fn rows(&self) -> impl Iterator<Item = Change> + '_ {
         self.rows.iter().map(|(key, row)| Change { table: key.table(), key: key.clone(), row: row.clone() })
     }
 
-    /// As [`Self::rows`], without cloning: key and new content.
+    /// Like [`Self::rows`], but borrows each row's key and new content instead of cloning them.
     pub fn row_refs(&self) -> impl Iterator<Item = (&RowKey, Option<&Row>)> + '_ {
         self.rows.iter().map(|(key, row)| (key, row.as_ref()))
     }
@@ -57,10 +58,11 @@ impl Changes {
         &self.events
     }
 
-    /// If set, the store must delete all events before this id from the event log, even those that [`Self::events`] returns.
+    /// If set, all events before this id must be deleted from the event log. This also applies to the new events in
+    /// [`Self::events`].
     #[must_use]
-    pub const fn trim_events_before(&self) -> Option<EventId> {
-        self.trim_events_before
+    pub const fn first_kept_event(&self) -> Option<EventId> {
+        self.first_kept_event
     }
 
     /// Returns all changes and leaves `self` empty.
@@ -69,10 +71,10 @@ impl Changes {
         std::mem::take(self)
     }
 
-    /// Splits into the rows, the events, and the value of [`Self::trim_events_before`].
+    /// Splits into the rows, the events, and the value of [`Self::first_kept_event`].
     #[must_use]
     pub fn into_parts(self) -> (Rows, Vec<Arc<RecordedEvent>>, Option<EventId>) {
-        (self.rows, self.events, self.trim_events_before)
+        (self.rows, self.events, self.first_kept_event)
     }
 
     pub(crate) fn record_row(&mut self, key: RowKey, row: Option<Row>) {
@@ -83,8 +85,9 @@ impl Changes {
         self.events.extend_from_slice(events);
     }
 
-    pub(crate) fn record_trim(&mut self, before: EventId) {
-        // Ids grow, so the newest trim point covers the older ones.
-        self.trim_events_before = self.trim_events_before.max(Some(before));
+    /// Records that all events before `first_kept` must be deleted.
+    pub(crate) fn record_trim(&mut self, first_kept: EventId) {
+        // Keep the highest id: deleting the events before it also deletes those before any lower id.
+        self.first_kept_event = self.first_kept_event.max(Some(first_kept));
     }
 }

@@ -1,5 +1,6 @@
-//! The rows of notification channels. A channel is one person's way of being notified, such as a webhook or an e-mail address. Its row
-//! holds the person's settings, and how far the leader has delivered the event log to it.
+//! Notification channels, as the replicated state stores them. A channel is one person's way of being notified, such as a webhook
+//! or an e-mail address. Its record holds the person's settings, and says how far the leader has got in sending messages about
+//! the cluster's events. Some messages carry a *question*, which a coding agent (such as Claude Code) asks a person.
 
 use serde::Serialize;
 
@@ -10,20 +11,21 @@ use crate::reply::{Code, Rejected};
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// The most channels in a cluster. It is limited because the leader checks every event against every channel.
+/// The maximum number of channels in a cluster. The number is limited because the leader checks every event against every
+/// channel.
 pub const CHANNELS_MAX: usize = 1000;
 pub const CHANNELS_PER_PERSON_MAX: usize = 16;
-/// How long trimming, the deletion of old events, spares those that a channel has not received. Without this limit, one broken channel
-/// would fill the disks.
+/// How long an event that a channel has not received is protected from *trimming*, the deletion of old events. Without this
+/// limit, one broken channel would fill the disks.
 const UNDELIVERED_KEPT_MS: u64 = 3 * DAY_MS;
 
-/// Defines an enum whose variants users type, and the log stores, as fixed words.
-macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $variant:ident = $word:literal,)* }) => {
+/// Defines an enum with a fixed word for each variant. Users type these words, and the Raft log stores them.
+macro_rules! word_enum {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal,)* }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
         pub enum $name {
-            $($(#[$about])* $variant,)*
+            $($(#[$variant_doc])* $variant,)*
         }
 
         impl $name {
@@ -47,7 +49,7 @@ macro_rules! words {
     };
 }
 
-words! {
+word_enum! {
     /// The service that delivers the messages.
     Service {
         Webhook = "webhook",
@@ -58,8 +60,8 @@ words! {
     }
 }
 
-words! {
-    /// The urgency of a message, lowest first, with the names of the ntfy service.
+word_enum! {
+    /// The urgency of a message, lowest first. The names are those that the push service ntfy uses.
     Priority {
         Min = "min",
         Low = "low",
@@ -69,14 +71,14 @@ words! {
     }
 }
 
-words! {
+word_enum! {
     /// How much information a message may reveal to the outside service.
     Disclosure {
         /// Only what kind of thing has happened.
         Nothing = "none",
         /// Also the names of projects, sessions, hosts and tools.
         Names = "names",
-        /// Also what the agent asks or has said, and reasons.
+        /// Also what the coding agent asks or has said, and the reasons that events give.
         Full = "full",
     }
 }
@@ -85,9 +87,9 @@ words! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Destination {
     pub service: Service,
-    /// The destination without its secrets, as lists and the audit log show it.
+    /// A description of the destination that leaves out its secrets. Channel listings and the audit log show it.
     pub shown: String,
-    /// The URL is secret, because whoever knows the path of a webhook or topic can use it.
+    /// The URL is secret, because whoever knows the URL of a webhook or of an ntfy topic can post to it.
     pub secret_url: SecretBytes,
     /// A signing secret, an access token or a password; may be empty.
     pub secret_token: SecretBytes,
@@ -113,7 +115,8 @@ pub struct Preferences {
     pub events: Vec<String>,
     /// The projects to notify about; empty means all.
     pub projects: Vec<ProjectName>,
-    /// Also notify about runners that others have started.
+    /// Whether to notify about everybody's runners (commands that the cluster runs), and not only about those that this person
+    /// started.
     pub everybody: bool,
     /// How much the text of a message may reveal.
     pub text: Disclosure,
@@ -124,41 +127,44 @@ pub struct Preferences {
     pub time_zone: String,
     /// How long a question may stay unanswered before a reminder is sent; 0 means never.
     pub remind_after_ms: u64,
-    /// How long the buttons and links that answer a question work; 0 means that messages have none.
+    /// For how long a message's buttons and links can be used to answer a question; 0 means that messages have no buttons or
+    /// links.
     pub buttons_ms: u64,
 }
 
-/// A channel's delivery position. Both parts only grow.
+/// A position in the delivery of a channel's messages. Neither field ever decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub struct Cursor {
     /// The newest event that the position includes.
     pub event: EventId,
-    /// Questions that were asked up to this time need no reminder any more.
+    /// An unanswered question can cause a reminder. Questions that were asked up to this time need no further reminder.
     pub reminded: Millis,
 }
 
-/// A failure that still lasts. `why` is text written by the node, never a server's response.
+/// An ongoing failure to use a channel's service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Failure {
+    /// The reason, in the node's own words. It never contains a server's response.
     pub why: String,
     pub since: Millis,
 }
 
 impl Failure {
-    /// The failure state after another attempt. `before` is the previous state; `why` is the attempt's error, and empty if it succeeded.
-    pub(crate) fn after(before: Option<&Self>, why: &str, now: Millis) -> Option<Self> {
-        let since = before.map_or(now, |failure| failure.since);
-        (!why.is_empty()).then(|| Self { why: crate::limits::truncate_text(why), since })
+    /// Returns the ongoing failure, if any, after a new attempt. `previous` is the failure before that attempt. `error` is the
+    /// attempt's error, and is empty if the attempt succeeded.
+    pub(crate) fn after_attempt(previous: Option<&Self>, error: &str, now: Millis) -> Option<Self> {
+        let since = previous.map_or(now, |failure| failure.since);
+        (!error.is_empty()).then(|| Self { why: crate::limits::truncate_text(error), since })
     }
 }
 
 /// The leader's delivery progress for a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Progress {
-    /// How far delivery is complete.
+    /// The position up to which everything has been delivered.
     pub done: Cursor,
-    /// Where the cursor will be once the message in flight is delivered. The leader commits this before sending, so that a new leader
-    /// repeats the same message.
+    /// The value that `done` will have once the message that is being sent is delivered. The leader commits this before sending,
+    /// so that a new leader repeats the same message.
     pub sending: Option<Cursor>,
     /// How many messages have been delivered.
     pub delivered: u64,
@@ -166,14 +172,15 @@ pub struct Progress {
     pub delivered_at: Option<Millis>,
     /// Set while the leader fails to deliver messages.
     pub failure: Option<Failure>,
-    /// The id of the last answer that the leader fetched from ntfy's reply topic and acted on.
+    /// Used only for ntfy. Messages go to one topic, and pressing a button posts the answer to another topic, which the leader
+    /// reads. This is the id of the last such answer that the leader has handled.
     #[serde(rename = "heard")]
     pub last_answer_id: String,
     /// Set while the leader fails to fetch answers from the service.
     pub answers_failure: Option<Failure>,
 }
 
-/// The row of a channel.
+/// The stored record of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ChannelRecord {
     pub id: String,
@@ -181,25 +188,31 @@ pub struct ChannelRecord {
     pub name: String,
     pub destination: Destination,
     pub preferences: Preferences,
-    /// The key that signs the buttons and links in its messages.
+    /// The key that signs the buttons and links in the channel's messages.
     pub secret_key: SecretBytes,
     /// When the owner last set the channel up or changed it.
     pub set_at: Millis,
     pub progress: Progress,
 }
 
-/// Whether trimming must keep this segment (a run of events) because a channel has not received all of it. `age` is the clock that trimming
-/// uses as the current time.
-pub(crate) fn is_undelivered(state: &State, segment: &SegmentRecord, age: Millis) -> bool {
-    segment.newest >= age.minus(UNDELIVERED_KEPT_MS)
-        && state.channels().any(|row| row.progress.done.event < segment.last)
+/// Whether trimming must keep this segment (a group of consecutive events). It must if a channel has not received all of the
+/// segment, and the segment is not older than `UNDELIVERED_KEPT_MS`. `trim_clock` is the current time on a clock that cannot
+/// jump far ahead, so that a wrong system clock cannot make all events look old.
+pub(crate) fn must_keep_for_delivery(state: &State, segment: &SegmentRecord, trim_clock: Millis) -> bool {
+    let SegmentRecord { newest: last_event_time, last: last_event_id, .. } = *segment;
+    last_event_time >= trim_clock.minus(UNDELIVERED_KEPT_MS)
+        && state.channels().any(|channel| channel.progress.done.event < last_event_id)
 }
 
 /// Finds a person's channel by name.
 ///
 /// # Errors
 /// That person has no channel of that name.
-pub fn known<'a>(state: &'a State, owner: &UserName, name: &str) -> Result<&'a ChannelRecord, Rejected> {
+pub fn require_by_name<'a>(
+    state: &'a State,
+    owner: &UserName,
+    name: &str,
+) -> Result<&'a ChannelRecord, Rejected> {
     state.channel_named(owner, name).ok_or_else(|| {
         let message = format!("{owner} has no channel {:?}", crate::limits::truncate_text(name));
         Rejected::new(Code::ChannelNotFound, message, "`stratavore notify list` shows them")

@@ -1,9 +1,11 @@
-//! The cluster-wide rows: the cluster's settings, its clock and its nodes.
+//! The cluster-wide rows of the replicated state: the cluster's settings, its clock and its Raft nodes. The rows use these terms:
 //!
-//! Cluster time is the replicated clock, which follows the leader's timestamps in the log. A runner's hold is how long it may keep running
-//! while its host has no contact with the leader. Maintenance is an announced absence of the nodes, during which leases and holds are
-//! extended (widened). A recovery is a restore from a backup, or the forced recovery of a lost quorum. The incarnation is a number that
-//! each recovery raises. The digest is a hash over all rows, by which nodes check that their states are equal.
+//! - A *runner* is a command that the cluster runs on a host.
+//! - A *lease* is how long a host counts as present after it has last sent a renewal to the leader.
+//! - A runner's *hold* is how long the runner is allowed to keep running while its host has no contact with the leader.
+//! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the Raft log.
+//! - The *digest* is a hash over all serialized rows, with which nodes check that their states are equal. Fields that were added
+//!   in a later release are not serialized while they have their default value, so that existing rows keep their digest.
 
 use std::fmt;
 
@@ -14,8 +16,8 @@ use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::identity::SpkiHash;
 use crate::time::Millis;
 
-/// The lengths of leases and holds in milliseconds, fixed when the cluster is created (rules P5, P7, P9, P13 in docs/protocol.md). A lease
-/// is how long a host counts as present after its last renewal.
+/// The lengths of leases and holds in milliseconds, fixed when the cluster is created (rules P5, P7, P9 and P13 in
+/// docs/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct LeaseSettings {
     /// The length of a lease.
@@ -24,7 +26,7 @@ pub struct LeaseSettings {
     pub renew_ms: u64,
     /// The pause between the signals that stop a runner: SIGINT, SIGTERM and SIGKILL.
     pub kill_grace_ms: u64,
-    /// The hold of a runner that asks for none.
+    /// The default hold, for a runner that is launched without specifying one.
     pub hold_ms: u64,
     /// The longest hold that a runner can get.
     pub hold_max_ms: u64,
@@ -36,18 +38,20 @@ impl Default for LeaseSettings {
     }
 }
 
-/// A period of maintenance. While it lasts, the lease and every hold are longer by `hold_ms`, so that no runner stops because the nodes are
-/// away (rule P13).
+/// A period of maintenance, during which the nodes are expected to be down. While it lasts, all leases and holds are extended, so
+/// that no runner stops because its host cannot reach a leader (rule P13).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Maintenance {
-    /// The cluster time at which the leader stops granting extended leases. An extension that a host already has counts until the host
-    /// reports that it has dropped it (rule P4).
+    /// The cluster time at which the leader stops granting extended leases. After that, the leader still honours a host's
+    /// extension until the host confirms that its lease and holds are back to normal (rule P4).
     pub until: Millis,
+    /// The extension: how many milliseconds are added to every lease and every hold.
     pub hold_ms: u64,
-    /// The log index of the entry that began the maintenance. Commands use it to recognise decisions from before the maintenance.
+    /// The log index of the entry that began the maintenance. It lets the state machine reject a host's confirmation (see
+    /// `until`) that was given before this maintenance began.
     pub at: u64,
-    /// True if a node requested it before a planned stop; the leader then ends it once a quorum is stable. It is not serialized while
-    /// false, so that the digest of older rows stays the same.
+    /// True if a node, rather than a person, requested the maintenance because the node was about to shut down. The leader ends
+    /// such a maintenance as soon as the cluster has a stable quorum.
     #[serde(skip_serializing_if = "is_false")]
     pub automatic: bool,
 }
@@ -83,68 +87,77 @@ impl fmt::Debug for SecretBytes {
 impl Drop for SecretBytes {
     fn drop(&mut self) {
         self.0.fill(0);
-        // Without a use after the write the compiler may drop the write.
+        // This keeps the compiler from optimizing the zeroing away as a write that is never read.
         std::hint::black_box(&self.0);
     }
 }
 
-/// A superseded certificate authority (CA). Nodes keep certificates from it, for peers that know no newer CA.
+/// A certificate authority (CA) that the cluster has replaced with a newer one. Each node still has a certificate signed by the
+/// former CA, so that a peer that knows only that CA can still connect to the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FormerCa {
     pub ca_cert_der: Vec<u8>,
     pub ca_key_der: SecretBytes,
-    /// The cluster time at which it was replaced.
+    /// The cluster time at which this CA was replaced.
     pub until: Millis,
 }
 
-/// The cluster's own row. It changes rarely, for example in a recovery, when nodes join or leave, and for maintenance.
+/// The row with the cluster's identity and settings. It changes rarely, for example when nodes join or leave, or for maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ClusterRecord {
     pub id: ClusterId,
+    /// A counter that each recovery raises. A *recovery* is a restore from a backup, or a forced restart after the quorum was
+    /// lost.
     pub incarnation: Incarnation,
     pub created_at: Millis,
     pub lease: LeaseSettings,
     pub ca_cert_der: Vec<u8>,
     /// The CA's private key. Like all replicated state it is sent to nodes only, never to hosts.
     pub ca_key_der: SecretBytes,
-    /// The cluster version, which determines what entries do. Only `cluster finalize` raises it (rule P22).
+    /// The cluster version, which selects the features and behaviour with which all nodes apply log entries. Only `stratavore
+    /// cluster finalize` raises it (rule P22).
     pub version: u32,
     /// The id the next node gets; ids are never reused.
     pub next_node: NodeId,
-    /// The log index of the entry that last raised the incarnation, or 0 if none has. A runner that became pending up to this index is
-    /// placed only after every host has sent the list of its runners (rule P30).
+    /// The log index of the entry that last raised the incarnation, or 0 if none has. A runner that was queued at or before this
+    /// index might already be running, because a recovery can lose log entries. Such a runner is assigned to a host only after
+    /// every host has reported its runners (rule P30).
     pub raised_at_index: u64,
     /// The latest maintenance, even if it is over.
     pub maintenance: Option<Maintenance>,
-    /// Oldest first. Not serialized while empty, so that rows of older versions keep their digest.
+    /// The CAs that have been replaced, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_cas: Vec<FormerCa>,
-    /// A removed node may still know the current CA's key (rule P18). This is the log index of the latest such removal, or 0 if none.
+    /// The log index of the latest node removal that exposed the current CA, or 0 if none has. The CA is then called *lost*: the
+    /// removed node might still know its private key, so the CA must be replaced (rule P18).
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub ca_lost_at: u64,
-    /// Whether the store, in which the nodes keep sessions, has ever been used.
+    /// Whether the session store has ever been used. That store is where the nodes keep the conversations and files of coding
+    /// agents.
     #[serde(skip_serializing_if = "is_false")]
     pub has_store: bool,
-    /// Whether the cluster was created by a release that has roles. If so, a user token that names no role gives the role developer;
-    /// otherwise it gives admin, as in the first release.
+    /// Whether the cluster was created by a Stratavore release that has user roles. This decides the role of a user who joins
+    /// with a join token that names no role: developer if true, and admin if false, because every user was an admin before roles
+    /// existed.
     #[serde(skip_serializing_if = "is_false")]
     pub began_with_roles: bool,
-    /// Countable resources that belong to no host.
+    /// Countable resources, such as licences, that belong to the whole cluster rather than to one host.
     #[serde(skip_serializing_if = "Amounts::is_empty")]
     pub resources: Amounts,
-    /// Limits on all placed runners together.
+    /// Cluster-wide limits on the runners that are assigned to hosts.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub quotas: crate::Quotas,
-    /// The `quotas` section of the configuration, as a leader last applied it. Values from `quotas set` stay in force until that section
-    /// changes.
+    /// The `quotas` section of the nodes' configuration file, as a leader last applied it. The section is applied again only when
+    /// it differs from this text, so limits that were set with `stratavore quotas set` stay in force until someone edits the
+    /// section.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub configured_quotas: String,
 }
 
 impl Maintenance {
-    /// The same maintenance, ending at `now` at the latest.
+    /// Returns a copy of this maintenance that ends at `now`, unless it ends earlier anyway.
     #[must_use]
-    pub fn ended_by(self, now: Millis) -> Self {
+    pub fn ending_no_later_than(self, now: Millis) -> Self {
         Self { until: self.until.min(now), ..self }
     }
 }
@@ -152,63 +165,69 @@ impl Maintenance {
 impl ClusterRecord {
     /// Certificate and key of the current CA.
     #[must_use]
-    pub fn present_ca(&self) -> (&[u8], &SecretBytes) {
+    pub fn current_ca(&self) -> (&[u8], &SecretBytes) {
         (&self.ca_cert_der, &self.ca_key_der)
     }
 
     /// Certificate and key of the CA that the cluster was created with.
     #[must_use]
     pub fn first_ca(&self) -> (&[u8], &SecretBytes) {
-        self.former_cas.first().map_or_else(|| self.present_ca(), |ca| (&ca.ca_cert_der, &ca.ca_key_der))
+        self.former_cas.first().map_or_else(|| self.current_ca(), |ca| (&ca.ca_cert_der, &ca.ca_key_der))
     }
 
     /// Every CA, from the current one back to the first.
-    pub fn cas(&self) -> impl Iterator<Item = (&[u8], &SecretBytes)> {
+    pub fn all_cas(&self) -> impl Iterator<Item = (&[u8], &SecretBytes)> {
         let former = self.former_cas.iter().rev().map(|ca| (ca.ca_cert_der.as_slice(), &ca.ca_key_der));
-        std::iter::once(self.present_ca()).chain(former)
+        std::iter::once(self.current_ca()).chain(former)
     }
 
     /// How much maintenance extends leases and holds at cluster time `now`, in milliseconds; 0 outside maintenance.
     #[must_use]
     pub fn maintenance_extension_ms(&self, now: Millis) -> u64 {
-        self.maintenance.filter(|maintenance| now < maintenance.until).map_or(0, |m| m.hold_ms)
+        self.maintenance
+            .filter(|maintenance| now < maintenance.until)
+            .map_or(0, |Maintenance { hold_ms: extension_ms, .. }| extension_ms)
     }
 }
 
-/// The fields that nearly every entry updates, in a separate row so that each entry writes little.
+/// The cluster's clocks. Nearly every log entry updates them, so they have a small row of their own that is cheap to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct ClockRecord {
-    /// Cluster time. It never goes back, except by `cluster clock reset` (rule P4).
+    /// Cluster time. It never goes back, except through `stratavore cluster clock reset` (rule P4).
     pub now: Millis,
-    /// The clock by which old data is deleted. It follows `now`, but by at most one day per real hour, so that a wrong clock cannot delete
-    /// everything at once (rule P4).
+    /// A second clock, which decides when data is old enough to delete. Despite its name, it is a point in time. It follows
+    /// `now`, but advances by at most one day per real hour, so that a wrong system clock cannot delete everything at once (rule
+    /// P4).
     pub age: Millis,
-    /// Request ids (UUID v7) created before this time are refused, because the cluster may have forgotten their replies (rule P25).
+    /// The cluster remembers the replies to recent requests, so that a retried request takes effect only once. A request whose id
+    /// (a UUID v7, which contains a timestamp) was created before this time is refused, because its reply might have been
+    /// forgotten (rule P25).
     pub dedup_floor: Millis,
 }
 
-/// Where a node listens, `HOST:PORT` each.
+/// The addresses at which a node listens, each written as `HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct NodeAddresses {
     /// For the API.
     pub grpc: String,
-    /// For the agents of hosts.
+    /// For the host agents, the daemons that run on the hosts.
     pub quic: String,
+    /// For the other nodes.
     pub raft: String,
-    /// For newcomers, which have no certificate yet.
+    /// For nodes, hosts and users that are joining the cluster and have no certificate yet.
     pub join: String,
 }
 
-/// A control-plane node.
+/// A Raft node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct NodeRecord {
     pub id: NodeId,
     pub addresses: NodeAddresses,
-    /// The hash of its newest public key.
+    /// The hash of the node's newest public key.
     pub spki: SpkiHash,
-    /// The program's version, for display.
+    /// The version of the node's binary, for display.
     pub version: String,
-    /// The newest cluster version that its program can apply (rule P22).
+    /// The newest cluster version that the node's binary supports (rule P22).
     pub max_version: u32,
     pub joined_at: Millis,
     pub removed: bool,

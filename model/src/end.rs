@@ -1,60 +1,75 @@
-//! Decides whether a runner starts again after an epoch (one start of it) has ended. Every command that ends a runner uses this table.
-//! The decision depends only on the cause (rows) and on what the user requested (columns), not on how the cluster learned of the end.
-//! The first two columns are the values of `--on-disconnect`: without contact to the leader, a `keep` runner runs on and a `stop` runner
-//! stops. The next two are values of `--restart`. Parking means that a session releases its host to resume later, and draining a host
-//! means moving its runners off it.
+//! Decides whether a runner starts again after it has ended. A *runner* is a program that the cluster runs on a host, and an
+//! *epoch* is one start of a runner. The decision is the table below. It depends only on the cause (rows) and on what the user
+//! requested (columns), not on how the cluster learned of the end. A cluster that is still at *cluster version* 5, the
+//! feature set of the first release (0.1.0), uses [`version_5`] instead.
+//!
+//! The first two columns are the values of `--on-disconnect`, for a runner without `--restart`. When its host loses contact with
+//! the Raft leader, a `keep` runner runs on and a `stop` runner stops. The next two columns are values of `--restart`, which only
+//! a `stop` runner can have. The last two apply once a user has run `stratavore kill` or `stratavore restart`.
+//!
+//! A *session* is a conversation of a coding agent, such as Claude Code, that runs in a runner and can be resumed. *Parking*
+//! stops a session so that it frees its host and resumes later. *Draining* a host moves its runners to other hosts.
 //!
 //! ```text
-//!                                            --on-disconnect
-//! what ended it                              keep       stop       on-failure  always     after `kill`  after `restart`
-//! its command, with success                  stays      stays      stays       policy     stays         at once
-//! its command: a code, a signal, no memory   stays      stays      policy      policy     stays         at once
-//! a person: `down`, `stop --runners`         stays      stays      stays       stays      stays         at once
+//!                                            --on-disconnect       --restart
+//! what ended the runner                      keep       stop       on-failure  always     after `kill`  after `restart`
+//! its program succeeded                      stays      stays      stays       policy     stays         at once
+//! its program failed or crashed              stays      stays      policy      policy     stays         at once
+//! a person stopped all runners on its host   stays      stays      stays       stays      stays         at once
 //! its host could not start it                stays      elsewhere  elsewhere   elsewhere  stays         at once
-//! its machine or the cluster                 stays (*)  elsewhere  elsewhere   elsewhere  stays         at once
-//! the drain of its host, a move, parking     -          at once    at once     at once    stays         at once
-//! lack of memory, for an agent's session     elsewhere  elsewhere  elsewhere   elsewhere  stays         at once
+//! its host failed or was given up on         stays (*)  elsewhere  elsewhere   elsewhere  stays         at once
+//! a drain of its host, a move, or parking    -          at once    at once     at once    stays         at once
+//! a session ran out of memory                elsewhere  elsewhere  elsewhere   elsewhere  stays         at once
 //! ```
 //!
-//! `stays`: the runner stays ended. `policy`: restarted after the back-off of `--restart`, which may give up. `elsewhere`: restarted on any
-//! host that fits, with a back-off that grows to five minutes and never gives up; the first restart after a machine failure is immediate.
-//! (*) A runner that was never reported running has no work to lose, and is queued again (rule P10 in docs/protocol.md).
+//! - `stays`: the runner stays ended.
+//! - `policy`: it restarts after the back-off of `--restart`, unless it has reached the limit on restarts.
+//! - `elsewhere`: it restarts on any host that fits, as often as needed, with a back-off that grows to five minutes. The first
+//!   restart after a host failure is immediate.
+//! - `at once`: it restarts without a back-off.
+//! - `-`: a drain does not stop a `keep` runner.
+//! - (*): a runner that was never reported running has no work to lose, and is queued again (rule P10 in docs/protocol.md).
 //!
-//! Nothing restarts until no process of the old epoch is left (rule P8). Until that is proven, the runner's record stores the decision.
+//! A person stops all runners on a host with `stratavore down` or `stratavore-agent stop --runners`.
+//!
+//! A runner restarts only when it is proven that no process of its old epoch is left (rule P8). Until then the restart waits,
+//! and the runner's record says that a restart is wanted.
 
-use crate::lifecycle::{End, HOST_REBOOTED};
+use crate::lifecycle::{EpochEnd, HOST_REBOOTED};
 use crate::parking;
-use crate::restart::{RESTARTS_MAX, Retry, STABLE_MS, backoff, format_restart_count};
+use crate::restart::{RESTARTS_MAX, Retry, STABLE_MS, backoff_ms, format_restart_count};
 use crate::runner::{Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerState, Want};
 use crate::time::Millis;
 
 pub(crate) mod version_5;
 
-/// After a lack of memory the back-off skips this many doublings and starts at 8 s. By then the host has reported that it is short of
-/// memory, and is not chosen again.
+/// How many extra times the back-off is doubled when a session has run out of memory. The first delay is then 8 s. That gives the
+/// host time to report that it is short of memory, so that it is not chosen again.
 const MEMORY_BACKOFF_STEPS: u32 = 3;
 
 /// What ended an epoch: a row of the table. "It" is the runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// Its command exited successfully.
+    /// Its program exited successfully.
     Success,
-    /// Its command ended in any other way: an exit code, a signal, or out of memory.
+    /// Its program exited with a non-zero code, or was killed by a signal. This includes a kill for lack of memory, unless
+    /// [`Self::Memory`] applies.
     Failure,
-    /// A person asked for it.
+    /// A person stopped it, for example by stopping all runners on its host. `stratavore kill` can have this cause too, but then
+    /// the column [`Requested::Kill`] decides, whatever the cause.
     Person,
-    /// Its host could not start it. Another one may have the program, the directory, or room for a process.
+    /// Its host could not start it. Another host might have what was missing: the program, the directory, or room for a process.
     StartFailed,
-    /// The machine failed, or the cluster gave up on it. The host had no contact for too long, rebooted, shut down or was removed, or the
-    /// process that supervises the runner died.
-    Machine,
+    /// Its host failed, or the cluster gave up on the host. The host had no contact for too long, rebooted, shut down or was
+    /// removed, or the process that supervises the runner died.
+    HostFailure,
     /// The cluster stopped it in order to start it again: for a restart, a move, parking, or the drain of its host.
-    Drain,
+    StoppedToRestart,
     /// Its host or the kernel ended it for lack of memory, and it is a session that can resume.
     Memory,
 }
 
-/// What was asked for: a column of the table.
+/// What the user requested: a column of the table. "It" is the runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Requested {
     /// It is meant to run, with these policies.
@@ -62,11 +77,11 @@ pub(crate) enum Requested {
         on_disconnect: OnDisconnect,
         restart: RestartPolicy,
         /// Whether its host ever reported it running (rule P10).
-        ran: bool,
+        was_reported_running: bool,
     },
-    /// It has since been asked to stop.
+    /// A user has asked to stop it.
     Kill,
-    /// It has since been asked to restart.
+    /// A user has asked to restart it.
     Restart,
 }
 
@@ -85,31 +100,31 @@ pub(crate) const fn action_for(cause: Cause, requested: Requested) -> Action {
     let (on_disconnect, restart, ran) = match requested {
         Requested::Kill => return Stays,
         Requested::Restart => return AtOnce,
-        Requested::Run { on_disconnect, restart, ran } => (on_disconnect, restart, ran),
+        Requested::Run { on_disconnect, restart, was_reported_running: ran } => (on_disconnect, restart, ran),
     };
     match (cause, on_disconnect, restart) {
         (Cause::Success, _, RestartPolicy::Always) => Policy,
         (Cause::Failure, _, RestartPolicy::OnFailure | RestartPolicy::Always) => Policy,
         (Cause::Success | Cause::Failure | Cause::Person, ..) => Stays,
-        (Cause::StartFailed | Cause::Machine, OnDisconnect::Stop, _) => Elsewhere,
-        (Cause::Machine, OnDisconnect::Keep, _) if !ran => Elsewhere,
-        (Cause::StartFailed | Cause::Machine, OnDisconnect::Keep, _) => Stays,
-        (Cause::Drain, ..) => AtOnce,
+        (Cause::StartFailed | Cause::HostFailure, OnDisconnect::Stop, _) => Elsewhere,
+        (Cause::HostFailure, OnDisconnect::Keep, _) if !ran => Elsewhere,
+        (Cause::StartFailed | Cause::HostFailure, OnDisconnect::Keep, _) => Stays,
+        (Cause::StoppedToRestart, ..) => AtOnce,
         (Cause::Memory, ..) => Elsewhere,
     }
 }
 
 impl Cause {
     /// Derives the cause from the reported end.
-    pub(crate) fn of(runner: &RunnerRecord, end: &End) -> Self {
+    pub(crate) fn from_end(runner: &RunnerRecord, end: &EpochEnd) -> Self {
         let exit = end.exit.as_ref();
         let exit_reason = exit.map(|exit| exit.reason.as_str()).filter(|reason| !reason.is_empty());
         // A reason is one word, optionally followed by a colon and details.
-        let word = exit_reason.unwrap_or(&end.reason).split(':').next().unwrap_or_default();
-        match word {
-            _ if parking::is_for_memory(runner, end) => Self::Memory,
+        let reason_word = exit_reason.unwrap_or(&end.reason).split(':').next().unwrap_or_default();
+        match reason_word {
+            _ if parking::is_parked_for_memory(runner, end) => Self::Memory,
             // `marks.moves` says that the runner was asked to stop in order to continue on another host.
-            "" if exit.is_none() && runner.marks.moves => Self::Drain,
+            "" if exit.is_none() && runner.marks.moves => Self::StoppedToRestart,
             "" | "exited" => match exit.and_then(|exit| exit.code) {
                 Some(0) => Self::Success,
                 None if end.state == RunnerState::Terminated => Self::Success,
@@ -117,29 +132,30 @@ impl Cause {
             },
             "signaled" | "oom" => Self::Failure,
             "start_failed" | "workdir_missing" | "program_missing" => Self::StartFailed,
-            // The host reports that it was asked to stop the runner for a restart. The runner's row may lack that request, if a restore
-            // from a backup has lost it (rule P30).
-            "restarted" | parking::PARKED => Self::Drain,
+            // The host reports that it was asked to stop the runner for a restart or for parking. The report is trusted even if
+            // the runner's record has no such request, because a restore from a backup might have lost the request (rule P30).
+            "restarted" | parking::PARKED => Self::StoppedToRestart,
             "lease_expired" | "shim_lost" | "unkillable" | "host_shutdown" | "host_rebooted"
-            | "host_fenced" | "host_removed" | "lost_with_host" | "declared_dead" => Self::Machine,
-            // This covers killed, host_stopped, stopped, closed_while_lost, and any reason from a later version. A runner that a person may
-            // have wanted to end is never restarted.
+            | "host_fenced" | "host_removed" | "lost_with_host" | "declared_dead" => Self::HostFailure,
+            // This covers "killed", "host_stopped", "stopped", "closed_while_lost", and any reason that a later release adds. The
+            // cause `Person` is the safe choice: if a person might have wanted to end the runner, it must not restart by itself.
             _ => Self::Person,
         }
     }
 }
 
 impl Requested {
-    /// Reads the request from the runner's row as it was before the end. A move to another host does not count as a request to stop or
-    /// restart.
-    pub(crate) fn of(runner: &RunnerRecord) -> Self {
+    /// Reads the request from the runner's record as it was before the end. A move to another host does not count as a request to
+    /// stop or restart.
+    pub(crate) fn from_runner(runner: &RunnerRecord) -> Self {
+        // A restart is recorded as a request to stop, with `restart_wanted` set.
         match (runner.want, runner.restart_wanted) {
             (Want::Stop { .. }, false) => Self::Kill,
             (Want::Stop { .. }, true) if !runner.marks.moves => Self::Restart,
             _ => Self::Run {
                 on_disconnect: runner.spec.on_disconnect,
                 restart: runner.spec.restart,
-                ran: runner.state != RunnerState::Starting,
+                was_reported_running: runner.state != RunnerState::Starting,
             },
         }
     }
@@ -147,11 +163,11 @@ impl Requested {
 
 /// The decision, with the data that the next start needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Next {
-    Stays,
-    /// It stays ended, since its command failed too often in a row.
+pub(crate) enum EndDecision {
+    StaysEnded,
+    /// The runner stays ended, because its program failed too often in a row.
     GaveUp,
-    Again {
+    Restarts {
         /// The runner's restart counters, and the earliest time of its next start.
         retry: Retry,
         /// The reason that the restart event shows.
@@ -159,59 +175,76 @@ pub(crate) enum Next {
     },
 }
 
-/// Decides what follows `end` at cluster time `now`. `runner` is the row before the end is recorded.
-pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
+/// Decides what happens to the runner after `end`. `runner` is its record before the end is recorded, and `now` is the time of
+/// the Raft entry that is being applied.
+pub(crate) fn decide(runner: &RunnerRecord, end: &EpochEnd, now: Millis) -> EndDecision {
     let retry = runner.retry.clone().unwrap_or_default();
-    // A start that lasted long enough is stable, and resets the counts of consecutive restarts.
-    // A placement time in the future means that the clock has since been set back (rule P4).
-    let stable = retry.placed_at > now || now.since(retry.placed_at) >= STABLE_MS;
-    let before = if stable { Retry { attempts: 0, involuntary_restarts: 0, ..retry } } else { retry };
-    let cause = Cause::of(runner, end);
-    // A host that cannot guarantee to kill a runner runs it as `keep`, even if `stop` was requested (rule P11). What looks like a reboot
-    // may be a clone of the machine, so such a runner may still run on the original. Only a person may restart it.
-    let may_still_run = end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep;
-    match action_for(cause, Requested::of(runner)) {
-        Action::Elsewhere if may_still_run && runner.spec.on_disconnect == OnDisconnect::Stop => Next::Stays,
-        Action::Elsewhere if runner.is_command_unknown() => Next::Stays,
-        Action::Stays => Next::Stays,
-        Action::AtOnce => Next::Again { retry: before, why: end.reason.clone() },
+    // `retry` has two counts of consecutive restarts. `attempts` counts `Action::Policy`, and `involuntary_restarts` counts
+    // `Action::Elsewhere`. An epoch that lasted long enough is stable, and resets both. `placed_at` is when the runner was
+    // assigned to its host. If that time is in the future, the clock has been set back, and the epoch counts as stable too
+    // (rule P4).
+    let is_stable = retry.placed_at > now || now.since(retry.placed_at) >= STABLE_MS;
+    let counters = if is_stable { Retry { attempts: 0, involuntary_restarts: 0, ..retry } } else { retry };
+    let cause = Cause::from_end(runner, end);
+    // `runner.spec.on_disconnect` is the requested policy, and `runner.on_disconnect` is the one in force. They differ on a host
+    // that cannot reliably kill its runners when it loses contact with the leader. There, `stop` becomes `keep` (rule P11).
+    //
+    // The cluster detects a reboot by a new boot id. But a clone of the machine also reports a new boot id, under the same host
+    // id. If `keep` is in force, the runner might then still run on the original machine. The first arm below is therefore an
+    // exception to the table: if a runner requested `stop` but got `keep`, only a person may restart it after a reboot.
+    let might_still_run = end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep;
+    match action_for(cause, Requested::from_runner(runner)) {
+        Action::Elsewhere if might_still_run && runner.spec.on_disconnect == OnDisconnect::Stop => {
+            EndDecision::StaysEnded
+        }
+        // The cluster knows this runner only from a host's report, and so does not know which program to start.
+        Action::Elsewhere if runner.is_command_unknown() => EndDecision::StaysEnded,
+        Action::Stays => EndDecision::StaysEnded,
+        Action::AtOnce => EndDecision::Restarts { retry: counters, why: end.reason.clone() },
         Action::Elsewhere => {
-            // Back off even after the first failed start. A host that fails every start stays the emptiest, so it would otherwise be given
-            // one runner after another.
+            // `None` means no delay. After a failed start, even the first restart is delayed. Otherwise a host that fails every
+            // start would be given one runner after another, because it stays empty and runners go to the host with the most
+            // free room.
             let backoff_steps = match cause {
-                Cause::StartFailed => Some(before.involuntary_restarts),
-                Cause::Memory => Some(before.involuntary_restarts.saturating_add(MEMORY_BACKOFF_STEPS)),
-                _ => before.involuntary_restarts.checked_sub(1),
+                Cause::StartFailed => Some(counters.involuntary_restarts),
+                Cause::Memory => Some(counters.involuntary_restarts.saturating_add(MEMORY_BACKOFF_STEPS)),
+                _ => counters.involuntary_restarts.checked_sub(1),
             };
-            let delay_ms = backoff_steps.map_or(0, backoff);
+            let delay_ms = backoff_steps.map_or(0, backoff_ms);
             let why = match delay_ms {
                 0 => end.reason.clone(),
                 _ => format!("{}; again in {} s", end.reason, delay_ms / 1000),
             };
-            let involuntary_restarts = before.involuntary_restarts.saturating_add(1);
-            Next::Again { retry: Retry { involuntary_restarts, ..before }.after(now, delay_ms), why }
+            let involuntary_restarts = counters.involuntary_restarts.saturating_add(1);
+            EndDecision::Restarts {
+                retry: Retry { involuntary_restarts, ..counters }.with_delay(now, delay_ms),
+                why,
+            }
         }
-        Action::Policy => by_policy(runner, end, before, now),
+        Action::Policy => apply_restart_policy(runner, end, counters, now),
     }
 }
 
-/// Applies the runner's `--restart` policy. `before` holds the restart counters without this end.
-fn by_policy(runner: &RunnerRecord, end: &End, before: Retry, now: Millis) -> Next {
+/// Applies the runner's `--restart` policy. `counters` does not include this end yet.
+fn apply_restart_policy(runner: &RunnerRecord, end: &EpochEnd, counters: Retry, now: Millis) -> EndDecision {
     let policy = runner.spec.restart;
-    if policy == RestartPolicy::OnFailure && before.attempts >= RESTARTS_MAX {
-        return Next::GaveUp;
+    if policy == RestartPolicy::OnFailure && counters.attempts >= RESTARTS_MAX {
+        return EndDecision::GaveUp;
     }
-    let delay_ms = backoff(before.attempts);
-    let attempts = before.attempts.saturating_add(1);
+    let delay_ms = backoff_ms(counters.attempts);
+    let attempts = counters.attempts.saturating_add(1);
     let exit_from_reason = || Exit { reason: end.reason.clone(), ..Exit::default() };
-    let how = end.exit.clone().unwrap_or_else(exit_from_reason).describe();
+    let exit_description = end.exit.clone().unwrap_or_else(exit_from_reason).describe();
     let why = format!(
-        "{}: {how}; {} in {} s",
+        "{}: {exit_description}; {} in {} s",
         policy.as_str(),
         format_restart_count(policy, attempts),
         delay_ms / 1000
     );
-    Next::Again { retry: Retry { attempts, involuntary_restarts: 0, ..before }.after(now, delay_ms), why }
+    EndDecision::Restarts {
+        retry: Retry { attempts, involuntary_restarts: 0, ..counters }.with_delay(now, delay_ms),
+        why,
+    }
 }
 
 #[cfg(test)]

@@ -9,14 +9,16 @@ use crate::time::Millis;
 /// One proposed command, with its sender, time and request id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Who sent the command: a user, a host, a node, or the cluster itself.
+    /// Who sent the command: a user, a host (a worker machine), a node (a Raft member), or the cluster itself.
     pub actor: Actor,
     /// Set whenever a user asks for a change. A retry carries the same id, so that it takes effect only once (rule P25 in
     /// docs/protocol.md).
     pub request_id: Option<Uuid>,
-    /// The wall time of the proposal. The clock of the replicated state moves forward to this time, but never back (rule P4).
+    /// The wall-clock time at which the command was proposed. Applying the entry advances the replicated state's clock to this
+    /// time, unless that clock is already later (rule P4).
     pub at: Millis,
-    /// For a decision of the leader, the Raft term in which it was made. The entry is refused if it was appended in another term (rule P7).
+    /// If the leader itself decided on the command, the Raft term in which it did so. The state machine refuses the entry if it
+    /// was appended to the log in another term (rule P7).
     pub term: Option<u64>,
     pub command: Command,
 }

@@ -1,12 +1,16 @@
-//! Events: numbered records of what has happened, which commands emit. They form a replicated log, from which the leader exports them to
-//! Postgres and RabbitMQ.
+//! Events: numbered records of what has happened, which the replicated commands emit. The events form the *event log*, which is
+//! replicated like the rest of the state. The Raft leader exports them to Postgres and RabbitMQ.
 //!
-//! - The *audit chain* is the event log with each event hashed together with the previous one, which makes tampering detectable.
-//! - An *epoch* is one start of a runner.
-//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere.
-//! - A *recovery* is a restore from a backup or a forced recovery of a lost quorum. Both can lose the newest log entries.
-//! - A *parked* session has released its host, and resumes later.
-//! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the log.
+//! - The *audit chain* links the events by hashes: each event's hash includes the previous event's hash, which makes tampering
+//!   detectable.
+//! - A *runner* is one command that the cluster runs on a host, and an *epoch* is one start of a runner.
+//! - A *session* is one conversation with a coding agent. It runs in a runner.
+//! - A *fence* is the leader's declaration that runners on an unresponsive host are dead, so that they can start elsewhere. (In
+//!   some other files, the word means a host's mechanism for killing processes.)
+//! - A *recovery* is a restore from a backup, or a forced restart of the cluster after it has lost most of its nodes. Either kind
+//!   can lose the newest Raft entries.
+//! - A *budget* limits the spending on language models.
+//! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the Raft log.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,7 +22,7 @@ use crate::id::{Epoch, EventId, HostId, HostName, ProjectName, RunnerId};
 use crate::identity::Actor;
 use crate::time::Millis;
 
-macro_rules! kinds {
+macro_rules! define_event_kinds {
     ($($(#[$doc:meta])* $variant:ident = $text:literal,)*) => {
         /// What happened. The audit chain hashes each kind's position in this enum, so new kinds must be added at the end.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -30,7 +34,7 @@ macro_rules! kinds {
             /// Every kind.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
-            /// As written in the event's `type`.
+            /// The kind's name, as it appears in the `type` field of an exported event.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -41,11 +45,11 @@ macro_rules! kinds {
     };
 }
 
-kinds! {
+define_event_kinds! {
     ProjectCreated = "project.created",
     QuotaSet = "quota.set",
     RunnerLaunched = "runner.launched",
-    /// The runner has to wait; the event's reason says why.
+    /// The runner has to wait. The event's `reason` field says why.
     RunnerQueued = "runner.queued",
     RunnerPlaced = "runner.placed",
     RunnerStarted = "runner.started",
@@ -63,59 +67,66 @@ kinds! {
     /// An operator has declared that the runner has ended (rule P15).
     RunnerDeclaredDead = "runner.declared_dead",
     RunnerRestarted = "runner.restarted",
-    /// A runner that the cluster did not know was given a project (rule P14).
+    /// A host was running a runner that the cluster had no record of, and that runner has now been assigned to a project (rule
+    /// P14).
     RunnerAdopted = "runner.adopted",
     HostJoined = "host.joined",
     HostReady = "host.ready",
     HostUnreachable = "host.unreachable",
-    /// The host was fenced, and must be admitted anew (rule P7).
+    /// A fence has declared the host's runners dead. The host must reconnect and be accepted again before it gets new runners
+    /// (rule P7).
     HostFenced = "host.fenced",
-    /// The host has confirmed that its runners stop at a deadline if it loses contact, so it can be fenced from now on (rule P13).
+    /// The host has confirmed that it will stop its runners by a deadline if it loses contact with the cluster. From now on, the
+    /// host can be fenced (rule P13).
     HostLeaseBounded = "host.lease_bounded",
     /// An operator attests that nothing is running on the host (rule P30).
     HostDeclaredDead = "host.declared_dead",
-    /// After a recovery, the cluster has stopped waiting for this host's list of runners, because they must all have stopped by now
-    /// (rule P30).
+    /// After a recovery, the cluster waits for each host to report its runners. It has stopped waiting for this host, because
+    /// the host has been out of contact for so long that all its runners must have stopped (rule P30).
     #[serde(rename = "HostListForgone")]
     HostWaitEnded = "host.list_forgone",
-    /// The host takes no new runners, and moves its runners away.
+    /// The host takes no new runners, and its current runners are moved to other hosts.
     HostDraining = "host.draining",
     /// The host takes no new runners.
     HostCordoned = "host.cordoned",
     HostUncordoned = "host.uncordoned",
     HostLabeled = "host.labeled",
     HostRemoved = "host.removed",
+    /// In the token events, a token is a secret for joining the cluster or for calling the REST API.
     TokenCreated = "token.created",
     TokenRedeemed = "token.redeemed",
     TokenRevoked = "token.revoked",
     UserJoined = "user.joined",
     NodeJoined = "node.joined",
     NodeRemoved = "node.removed",
-    /// The node's state differs from the majority's, so it serves nothing (rule P24).
+    /// The node's copy of the replicated state differs from the majority's, so the node serves no requests (rule P24).
     NodeQuarantined = "node.quarantined",
     /// The node has copied another node's state (rule P24).
     NodeRebuilt = "node.rebuilt",
-    /// The node's clock differs from those of the other voters (rule P4).
+    /// The node's clock differs from the clocks of the other voting nodes (rule P4).
     NodeClockOff = "node.clock_off",
-    /// An identity was reserved for the node that will restore a backup (rule P18).
+    /// A node id was reserved for a future node that will restore a backup (rule P18).
     NodeReserved = "node.reserved",
-    /// A restore has revoked the keys that were removed after its backup was taken (rule P30).
+    /// Some public keys were revoked after a backup was taken. Restoring that backup would have made them valid, so they were
+    /// revoked again (rule P30).
     #[serde(rename = "KeysCut")]
     KeysRevoked = "keys.cut",
     ClusterInitialized = "cluster.initialized",
     ClusterRecovered = "cluster.recovered",
-    /// The cluster version was raised after an upgrade.
+    /// After an upgrade, the cluster version was raised, which enables the new release's features.
     ClusterFinalized = "cluster.finalized",
+    /// Maintenance, an announced downtime of the nodes, has begun or ended.
     ClusterMaintenance = "cluster.maintenance",
     /// A person discarded events that had not reached Postgres or RabbitMQ (rule P26).
     HistoryDropped = "history.dropped",
-    /// Needs attention: the reason says why.
+    /// Something needs an operator's attention; the reason says what.
     SystemAlert = "system.alert",
-    /// A person's command whose changes have no event of their own; the reason names the command.
+    /// A person's command has made changes for which there is no specific kind of event. The reason names the command.
     CommandApplied = "command.applied",
-    /// A person's command that changed nothing at all; the reason names it.
+    /// A person's command was refused, and changed nothing. The reason names the command.
     CommandRefused = "command.refused",
-    /// The CA was replaced, because a removed node knows the previous CA's key (rule P18).
+    /// The cluster's certificate authority (CA) was replaced, because a removed node knows the previous CA's private key (rule
+    /// P18).
     ClusterCaChanged = "cluster.ca_changed",
     /// In this and all other session events, the reason is the session's id.
     SessionCreated = "session.created",
@@ -125,51 +136,59 @@ kinds! {
     /// The session has begun to wait for a person.
     SessionWaited = "session.asked",
     SessionFailed = "session.failed",
-    /// An epoch of the session is over, and its host has saved all that it could.
+    /// The session's coding agent has ended, and its host has stored as much of the conversation and the files as it could.
     SessionStored = "session.stored",
+    /// The session's record was missing or outdated in the replicated state, for example after a restore from a backup. It has
+    /// been copied from the session store, where the nodes keep the conversations and their files.
     SessionAdopted = "session.adopted",
     SessionDeleted = "session.deleted",
     ProjectUpdated = "project.updated",
     ProjectRemoved = "project.removed",
-    /// A person has sent input or taken the keyboard; the reason says which.
+    /// A person has sent input to a runner's terminal, or has become the one who types in it. The reason says which.
     TerminalUsed = "terminal.used",
     UserChanged = "user.changed",
     UserRemoved = "user.removed",
-    /// In this and all other schedule events, the reason begins with the schedule's id.
+    /// A schedule launches runners at set times. In this and all other schedule events, the reason begins with the schedule's id.
     ScheduleCreated = "schedule.created",
     ScheduleFired = "schedule.fired",
     ScheduleSkipped = "schedule.skipped",
     ScheduleRemoved = "schedule.removed",
-    /// One of the session's requests waits for a budget, or the session has released its host.
+    /// The session is suspended: either a budget is holding back one of its model requests, or the session has given up its host
+    /// and will resume later.
     SessionParked = "session.parked",
     BudgetSet = "budget.set",
     BudgetWarned = "budget.warned",
     BudgetExhausted = "budget.exhausted",
-    /// A budget has stopped or parked a runner whose model requests cannot be held back, because they bypass the host's proxy.
+    /// A budget has stopped or suspended a runner. Normally a proxy on the host enforces a budget by holding back the runner's
+    /// requests to the language model. This runner's requests do not go through that proxy.
     BudgetEnforced = "budget.enforced",
-    /// A budget's spending was reset, by a new period or by a person.
+    /// A budget's spending was reset, because a new budget period began or a person asked for it.
     BudgetRenewed = "budget.renewed",
     BudgetRemoved = "budget.removed",
     PricesSet = "prices.set",
-    /// The runner has released its host and is pending; the reason says why.
+    /// The runner has given up its host and waits to be placed again; the reason says why.
     RunnerParked = "runner.parked",
     /// The host is short of memory, and gets no new runners.
     HostPressureBegan = "host.pressure_began",
     HostPressureEnded = "host.pressure_ended",
-    /// The host's taints were changed. A taint keeps away the runners that do not tolerate it.
+    /// The host's taints were changed. A taint is a tag that keeps runners off the host unless they were launched as tolerating
+    /// that tag.
     HostTainted = "host.tainted",
+    /// The host's countable resources, such as GPUs, were changed.
     HostResourcesSet = "host.resources_set",
+    /// The countable resources that all hosts share were changed.
     ClusterResourcesSet = "cluster.resources_set",
-    /// In this and all other question events, the reason begins with the question's id. It never contains the question's text.
+    /// A coding agent has asked a question. In this and all other question events, the reason begins with the question's id. The
+    /// reason never contains the question's text.
     QuestionOpened = "question.opened",
     /// The question has received its first answer.
     QuestionAnswered = "question.answered",
     /// The question has ended, with or without an answer.
     QuestionClosed = "question.closed",
-    /// A policy is a rule that answers agents' questions.
+    /// A policy is a rule that answers coding agents' questions automatically.
     PolicyAdded = "policy.added",
     PolicyRemoved = "policy.removed",
-    /// A device is a browser that may use the web page.
+    /// A device is a browser that is allowed to use the cluster's web interface.
     DeviceAdmitted = "device.admitted",
     DeviceRemoved = "device.removed",
 }
@@ -192,12 +211,12 @@ impl FromStr for EventKind {
     }
 }
 
-/// A type of event that this version does not know.
+/// The error for an event kind that this release does not know.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown event type {0:?}")]
 pub struct UnknownEventKind(String);
 
-/// One event as it is stored and shown. Written once, in the same batch as the change that it describes.
+/// One event as it is stored and shown. It is written once, atomically with the change that it describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecordedEvent {
     pub id: EventId,
@@ -212,18 +231,19 @@ pub struct RecordedEvent {
     pub host: Option<HostId>,
     /// The host's name at that time.
     pub host_name: Option<HostName>,
-    /// The cause, or other details; may be empty.
+    /// The cause, or other details. It can be empty.
     pub reason: String,
-    /// Set on the first event of a person's request. Not serialized otherwise, so that the size and hash of older events stay the
-    /// same.
+    /// The audit details of a person's request. Only the first event that the request causes has them. `None` is not serialized,
+    /// so that events from before this field existed keep their size and hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditRecord>>,
-    /// The event's hash in the audit chain. It is set when the entry commits.
+    /// The event's hash in the audit chain. It is set once the command that emits the event has been applied.
     #[serde(skip)]
     pub link: Option<Link>,
 }
 
-/// A run of consecutive events, the unit in which the event log is counted and trimmed (rule P26).
+/// A segment: a sequence of consecutive events. Segments are the units in which the event log's size is counted and old events
+/// are deleted (rule P26).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct SegmentRecord {
     pub first: EventId,
@@ -233,7 +253,7 @@ pub struct SegmentRecord {
     pub bytes: u64,
     /// The cluster time of its newest event.
     pub newest: Millis,
-    /// The hashes at both ends of the segment. Either all of its events are in the audit chain, or none is.
+    /// The audit chain's hashes at both ends of the segment. Either all of the segment's events are in the chain, or none is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chain: Option<ChainRecord>,
 }

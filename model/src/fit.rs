@@ -1,8 +1,10 @@
-//! Whether a runner fits on a host. The scheduler's planning, its explanations and the final check when a placement is applied all use
-//! these predicates, so they cannot disagree.
+//! Checks whether a *runner* (a command that the cluster runs) fits on a host. The scheduler uses these checks to choose a host
+//! and to explain its choice, and the replicated state machine uses them again before it assigns the runner. Sharing the checks
+//! keeps these decisions consistent.
 //!
-//! A slot is a unit of a host's capacity; a runner takes one by default. A group is a named set of runners that are placed with regard to
-//! each other. A taint is a tag on a host that keeps away runners that do not tolerate it.
+//! A *slot* is a unit of a host's capacity; a runner takes one slot by default. A *group* is a named set of runners; a runner can
+//! require or forbid that its host runs a member of a given group. A *taint* is a tag on a host that keeps runners away unless
+//! they list it in their tolerations.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -24,21 +26,23 @@ pub struct Need<'a> {
     pub memory_bytes: u64,
     /// The labels that the host must have.
     pub labels: &'a Labels,
-    /// The only host it may run on.
+    /// The only host on which the runner is allowed to run.
     pub pinned: Option<HostId>,
-    /// The feature that the host must report, such as `program:claude`; only sessions need one.
+    /// The feature that the host must report. A runner needs one only if it runs a coding agent: `program:claude`, for example,
+    /// means that Claude Code is installed.
     pub feature: Option<&'a String>,
+    /// How the runner must be isolated from other runners, for example by a separate Unix user.
     pub isolation: crate::Isolation,
 }
 
 impl<'a> Need<'a> {
-    /// The needs of a runner.
+    /// What `runner` needs of its host.
     #[must_use]
     pub fn of(runner: &'a RunnerRecord) -> Self {
         Self::of_spec(&runner.spec, runner.pinned)
     }
 
-    /// The need of a spec; `pinned` is the host that the spec names, if any.
+    /// What a runner with this specification would need. `pinned` is the id of the host that `spec` names, if any.
     #[must_use]
     pub fn of_spec(spec: &'a RunnerSpec, pinned: Option<HostId>) -> Self {
         Self {
@@ -48,12 +52,14 @@ impl<'a> Need<'a> {
             memory_bytes: spec.memory_bytes,
             labels: &spec.labels,
             pinned,
+            // Only a runner of a coding agent has a `session`. Its field `needs` is the name of one feature.
             feature: spec.session.as_ref().map(|session| &session.needs),
             isolation: spec.isolation,
         }
     }
 
-    /// A hash that is equal for two needs that the same hosts satisfy, apart from conditions on groups. It is never stored.
+    /// A hash of all fields. The scheduler uses it to recognise runners with equal needs, and to cache which hosts suit them. The
+    /// hash is never stored, so it does not have to be stable between releases.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
@@ -62,29 +68,35 @@ impl<'a> Need<'a> {
     }
 }
 
-/// A reason why a runner does not fit a host. The variants are in the order of checking: cheap and lasting reasons come first.
+/// A reason why a runner does not fit a host. The variants are in the order of checking: reasons that are cheap to check and
+/// unlikely to change come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Misfit {
+    /// The host has been removed from the cluster.
     Removed,
+    /// The host is not connected and ready.
     NotReady,
     /// An operator has closed the host to new runners.
     Cordoned,
     /// The runner is pinned to another host.
     OtherHost,
+    /// The host lacks a label that the runner needs.
     Labels,
+    /// The host has a taint that the runner does not tolerate.
     Tainted,
-    /// The host fails a `--require` or `--forbid` condition that does not name a group.
+    /// The host violates one of the runner's `--require` or `--forbid` conditions. Conditions on groups are reported as
+    /// [`Self::Affinity`] or [`Self::AntiAffinity`] instead.
     Condition,
-    /// The host does not report [`Need::feature`].
+    /// The coding agent's program is missing: the host does not report [`Need::feature`].
     Program,
     /// The host does not offer the isolation that the runner asks for.
     Isolation,
     Slots,
     Cpu,
     Memory,
-    /// The host has too little left of a named, countable resource.
+    /// The host has too little left of a named, countable resource, such as GPUs.
     Resource,
-    /// The runner forbids a group that is on the host, or a runner there forbids its group.
+    /// The runner forbids a group that has a member on the host, or a runner on the host forbids this runner's group.
     AntiAffinity,
     /// The runner requires a group that has no runner on the host.
     Affinity,
@@ -136,32 +148,37 @@ impl Misfit {
         }
     }
 
-    /// Whether the misfit goes away when other runners end.
+    /// Whether this reason can go away when other runners on the host end.
     #[must_use]
-    pub const fn is_resource(self) -> bool {
+    pub const fn is_caused_by_load(self) -> bool {
         matches!(
             self,
             Self::Slots | Self::Cpu | Self::Memory | Self::Resource | Self::AntiAffinity | Self::Pressure
         )
     }
 
-    /// Whether this reason keeps a runner with `need` off `host`, whose runners already use `load`.
+    /// Whether this reason prevents a runner with `need` from running on `host`. `load` describes the runners that are already
+    /// there.
     #[must_use]
     #[inline]
     pub fn applies(self, host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> bool {
         let Constraints { group, resources, tolerations, require, forbid, .. } = need.constraints;
         match self {
             Self::Tainted => host.taints.iter().any(|taint| !tolerations.contains(taint)),
-            Self::Condition => need
-                .constraints
-                .requirements()
-                .any(|(rule, required)| rule.group().is_none() && rule.holds(host, load) != required),
+            // `required` is true for a `--require` condition, and false for a `--forbid` condition.
+            Self::Condition => need.constraints.requirements().any(|(condition, required)| {
+                condition.group().is_none() && condition.holds(host, load) != required
+            }),
             Self::Resource => shortages(resources, &host.resources, load.resources()).next().is_some(),
             Self::AntiAffinity => {
-                group.as_ref().is_some_and(|own| load.forbids(own))
-                    || forbid.iter().any(|rule| rule.group().is_some() && rule.holds(host, load))
+                group.as_ref().is_some_and(|group| load.is_group_forbidden(group))
+                    || forbid
+                        .iter()
+                        .any(|condition| condition.group().is_some() && condition.holds(host, load))
             }
-            Self::Affinity => require.iter().any(|rule| rule.group().is_some() && !rule.holds(host, load)),
+            Self::Affinity => {
+                require.iter().any(|condition| condition.group().is_some() && !condition.holds(host, load))
+            }
             Self::Removed => host.state == HostState::Removed,
             Self::NotReady => host.state != HostState::Ready,
             Self::Cordoned => host.cordoned,
@@ -180,24 +197,26 @@ impl Misfit {
     }
 }
 
-/// The first reason why the runner does not fit the host, none if it fits.
+/// The first reason why the runner does not fit the host, or `None` if it fits.
 #[must_use]
-pub fn misfit(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Option<Misfit> {
+pub fn first_misfit_reason(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Option<Misfit> {
     Misfit::ALL.into_iter().find(|misfit| misfit.applies(host, load, need))
 }
 
-/// Whether no host could take the runner even if it were ready and empty. Such a runner must not block those behind it in the queue.
+/// Whether the runner would fit no host, even if every host were empty, ready and open to new runners. The scheduler must not let
+/// such a runner block the runners behind it in the queue.
 #[must_use]
 pub fn fits_nowhere<'a>(hosts: impl IntoIterator<Item = &'a HostRecord>, need: &Need<'_>) -> bool {
-    let lasting = |misfit: &Misfit| !matches!(misfit, Misfit::NotReady | Misfit::Cordoned | Misfit::Pressure);
-    let empty = HostLoad::default();
-    hosts
-        .into_iter()
-        .all(|host| Misfit::ALL.into_iter().filter(lasting).any(|reason| reason.applies(host, &empty, need)))
+    let is_lasting =
+        |misfit: &Misfit| !matches!(misfit, Misfit::NotReady | Misfit::Cordoned | Misfit::Pressure);
+    let no_load = HostLoad::default();
+    hosts.into_iter().all(|host| {
+        Misfit::ALL.into_iter().filter(is_lasting).any(|reason| reason.applies(host, &no_load, need))
+    })
 }
 
 /// All reasons why the runner does not fit the host.
 #[must_use]
-pub fn misfits(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Vec<Misfit> {
+pub fn all_misfit_reasons(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Vec<Misfit> {
     Misfit::ALL.into_iter().filter(|misfit| misfit.applies(host, load, need)).collect()
 }

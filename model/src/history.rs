@@ -1,9 +1,10 @@
-//! Tracks how far the leader has exported the event log: to Postgres or, without Postgres, directly to the RabbitMQ broker. The events that
-//! are not exported yet are the backlog. They must not be trimmed (deleted), so commands that would add more are refused when the backlog
-//! nears its limit (rules P26, P28 in docs/protocol.md).
+//! Tracks the export of the *event log*, the record of changes that is kept in the replicated state. The Raft leader exports the
+//! events to Postgres or, in a cluster without Postgres, directly to the RabbitMQ broker. The events that are not exported yet
+//! are the *backlog*. They must not be deleted, so commands that would add more are refused when the backlog nears its limit
+//! (rules P26, P28 in docs/protocol.md).
 //!
-//! Messages to the broker are ordered per key, which names a runner, host or project. A key is *held*, or blocked, while the broker does
-//! not accept its messages.
+//! Each event has an ordering *key*, which names what the event is about, such as a host or a project. Events with the same key
+//! reach the broker in order. A key is *held* while the broker does not accept its events.
 
 use serde::Serialize;
 
@@ -18,23 +19,24 @@ use crate::tx::Tx;
 /// The default limit on the size of the event log in bytes; the leader's configuration can set another (rule P26).
 pub const EVENT_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 
-/// The most blocked keys in one [`RelayCursor`]. The whole cursor goes into the Raft log with each update, so it must stay small.
+/// The most held keys in one [`RelayCursor`]. The whole cursor goes into the Raft log with each update, so it must stay small.
 pub const HELD_MAX: usize = 256;
 
-/// The export's progress. This row exists only while events are exported, and the leader updates it occasionally, not for every event.
+/// Records how much of the *history* (the past events) has been exported. The state has one such row if the cluster exports its
+/// events, and none otherwise. The leader updates it occasionally, not for every event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct HistoryRecord {
-    /// This event and all before it have been exported, and may be trimmed here.
+pub struct ExportRecord {
+    /// This event and all before it have been exported, and can be deleted from the event log.
     pub upto: EventId,
-    /// Cluster time of that event.
+    /// The time of the event `upto`.
     pub at: Millis,
     /// The limit on [`Backlog::bytes`].
     pub bytes_max: u64,
     /// Whether an alert has been emitted because the backlog has reached half of the limit.
     pub alarmed: bool,
-    /// A person discarded the unexported events up to and including this one.
+    /// If a person has discarded events that were not exported yet, the last of those events.
     pub dropped: Option<EventId>,
-    /// Where sending to the broker resumes. It is set only in a cluster without Postgres.
+    /// How far the leader has come in relaying (sending) events to the broker. It is set only in a cluster without Postgres.
     pub relay: Option<RelayCursor>,
 }
 
@@ -42,47 +44,50 @@ pub struct HistoryRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct RelayCursor {
     pub upto: EventId,
-    /// The blocked keys, at most [`HELD_MAX`].
+    /// The held keys, at most [`HELD_MAX`].
     pub held: Vec<Held>,
 }
 
-/// A key whose messages the broker does not accept.
+/// A key whose events the broker does not accept.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Held {
     pub key: String,
-    /// The first event of the key that the broker does not have.
+    /// The first event with this key that the broker has not received.
     pub first: EventId,
 }
 
 /// Events that have not been exported yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Backlog {
-    /// The size of the backlog, rounded up to whole segments (runs of consecutive events).
+    /// The size of the backlog. Events are stored in *segments* of consecutive events, and a partly exported segment counts in
+    /// full.
     pub bytes: u64,
-    /// The limit, or 0 if events are not exported; trimming alone then keeps the log small.
+    /// The limit, or 0 if the cluster does not export events. Old events can then always be deleted, so no limit is needed.
     pub bytes_max: u64,
 }
 
 impl Backlog {
-    /// At half of the limit, the backlog needs attention.
+    /// Whether the backlog has reached half of the limit, which raises an alert.
     #[must_use]
-    pub const fn is_alarming(self) -> bool {
-        self.reaches(2)
+    pub const fn is_half_full(self) -> bool {
+        self.reaches_quarters_of_limit(2)
     }
 
-    /// Whether the backlog has reached three quarters of the limit, from where users' launches and restarts are refused.
+    /// Whether the backlog has reached three quarters of the limit. Users' requests to launch or restart programs are then
+    /// refused.
     #[must_use]
-    pub const fn holds_back_launches(self) -> bool {
-        self.reaches(3)
+    pub const fn is_nearly_full(self) -> bool {
+        self.reaches_quarters_of_limit(3)
     }
 
-    /// Whether the backlog has reached the limit. Only essential commands, such as kills and hosts' reports, are accepted then.
+    /// Whether the backlog has reached the limit. Only essential commands are then accepted, such as requests to kill a program
+    /// and reports from hosts.
     #[must_use]
     pub const fn is_full(self) -> bool {
-        self.reaches(4)
+        self.reaches_quarters_of_limit(4)
     }
 
-    const fn reaches(self, quarters: u64) -> bool {
+    const fn reaches_quarters_of_limit(self, quarters: u64) -> bool {
         self.bytes_max > 0 && self.bytes.saturating_mul(4) >= self.bytes_max.saturating_mul(quarters)
     }
 
@@ -94,19 +99,21 @@ impl Backlog {
 }
 
 impl State {
-    /// The events not yet exported. The cost is proportional to the backlog, which is usually empty.
+    /// Measures the backlog. This takes time proportional to the backlog's size, which is usually zero.
     #[must_use]
     pub fn backlog(&self) -> Backlog {
-        let Some(history) = self.history() else { return Backlog::default() };
-        let waiting = self.segments().rev().take_while(|segment| segment.last > history.upto);
-        Backlog { bytes: waiting.map(|segment| segment.bytes).sum(), bytes_max: history.bytes_max }
+        let Some(history) = self.export_progress() else { return Backlog::default() };
+        let unexported = self.segments().rev().take_while(|segment| segment.last > history.upto);
+        Backlog { bytes: unexported.map(|segment| segment.bytes).sum(), bytes_max: history.bytes_max }
     }
 }
 
-/// Refuses a command if the backlog is too full for commands of its kind (rule P26). No user is exempt.
+/// Refuses a command if the backlog is too full for commands of its kind (rule P26). This applies to admins too.
 pub(crate) fn check_backlog(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
     let backlog = match (command.backlog_refusal(), tx.actor) {
         (BacklogRefusal::Never, _) => return Ok(()),
+        // The lower threshold (nearly full) applies only to commands from users. Other senders are refused only when the backlog
+        // is full.
         (BacklogRefusal::WhenNearlyFull, Actor::User(_)) => tx.state().backlog(),
         (BacklogRefusal::WhenNearlyFull | BacklogRefusal::WhenFull, _) => {
             let backlog = tx.state().backlog();
@@ -116,20 +123,20 @@ pub(crate) fn check_backlog(tx: &Tx<'_>, command: &Command) -> Result<(), Reject
             backlog
         }
     };
-    // A full backlog is also over this lower threshold.
-    if backlog.holds_back_launches() { Err(refusal(tx.state(), backlog)) } else { Ok(()) }
+    // This check serves both arms that reach it, because a full backlog also counts as nearly full.
+    if backlog.is_nearly_full() { Err(backlog_error(tx.state(), backlog)) } else { Ok(()) }
 }
 
-fn refusal(state: &State, backlog: Backlog) -> Rejected {
-    let without_postgres = state.history().is_some_and(|history| history.relay.is_some());
-    let (place, component) =
+fn backlog_error(state: &State, backlog: Backlog) -> Rejected {
+    let without_postgres = state.export_progress().is_some_and(|history| history.relay.is_some());
+    let (destination, health_check) =
         if without_postgres { ("RabbitMQ", "messaging") } else { ("Postgres", "database") };
     let message = format!(
-        "{} % of the event log is filled with events that {place} does not have yet, so there is no room for more",
+        "{} % of the event log is filled with events that {destination} does not have yet, so there is no room for more",
         backlog.percent()
     );
     let advice = format!(
-        "bring {place} back (`stratavore health {component}` says what is wrong), or discard the oldest events with `stratavore history drop`"
+        "bring {destination} back (`stratavore health {health_check}` says what is wrong), or discard the oldest events with `stratavore history drop`"
     );
     Rejected::new(Code::HistoryBacklog, message, advice)
 }

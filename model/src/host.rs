@@ -1,13 +1,17 @@
-//! The row of a host: a machine whose agent runs commands for the cluster.
+//! The record of a host in the replicated state. A host is a machine that runs commands (*runners*) for the cluster. Its
+//! *agent* is the `stratavore-agent` daemon on it.
 //!
-//! - A host renews a *lease* with the leader to show that it is present.
-//! - A runner's *hold* is how long it may keep running while its host has no contact with the leader.
-//! - A *shim* is the process on a host that supervises one runner and kills it at its deadline.
-//! - A *fence* is the leader's declaration that runners on a silent host are dead and may start elsewhere. It *covers* those runners.
-//!   The type [`Fence`] is something else: the mechanism by which a host kills a runner's processes.
-//! - An *epoch* is one start of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced. Both are
-//!   identified by a position in the Raft log, which is what the type `Epoch` holds.
-//! - A *recovery* is a restore from a backup or a forced recovery of a lost quorum. Both can lose the newest log entries.
+//! - A host renews a *lease* with the Raft leader to show that it is present.
+//! - A runner's *hold* is how long the runner is allowed to keep running while its host has no contact with the leader.
+//! - A *shim* is the process on a host that supervises one runner. It kills the runner when the hold runs out, at its
+//!   *deadline*.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead and can be restarted elsewhere. The fence
+//!   *covers* those runners.
+//! - An *epoch* is one start of a runner. A *host epoch* is a period that begins when the cluster *admits* a host, which means
+//!   that it accepts the agent's connection. It lasts across reconnections, and ends with a reboot, a fence, a recovery or the
+//!   host's removal. Both kinds of epoch are identified by a position in the Raft log, which is what the type `Epoch` holds.
+//! - A *recovery* means restoring the cluster from a backup, or forcing it to continue after it has lost its quorum. Either can
+//!   lose the newest log entries.
 
 use std::collections::BTreeMap;
 
@@ -21,17 +25,18 @@ use crate::time::Millis;
 /// Key-value tags that a host has, or that a runner requires of its host.
 pub type Labels = BTreeMap<String, String>;
 
-/// The number of slots (units of capacity, one per runner by default) of a host whose agent names none. A machine holds roughly this many
-/// idle sessions.
+/// A host's number of slots if it joins without specifying one. A slot is a unit of capacity, and a runner takes one by
+/// default. The value is roughly the number of idle coding-agent sessions that fit on one machine.
 pub const SLOTS_DEFAULT: u32 = 1000;
 
 /// The connection state of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum HostState {
-    /// The host has registered its key, but has never connected.
+    /// The host has registered its public key, but has never connected.
     Joined,
     Ready,
-    /// The host has not renewed its lease for 1.01 lease lengths. Its runners are shown as lost (rule P7 in docs/protocol.md).
+    /// The host's last renewal is older than the lease length plus a margin of 1%. Its runners are shown as lost (rule P7 in
+    /// docs/protocol.md).
     Unreachable,
     Removed,
 }
@@ -49,20 +54,21 @@ impl HostState {
     }
 }
 
-/// The mechanism by which a host kills a runner's whole process tree, even if agent and shim have died (rule P11). `Weak` means that it has
-/// none.
+/// The mechanism by which a host kills a runner's whole process tree, even if the agent and the shim have died (rule P11).
+/// Fields of this type are named `fence`, but they do not mean the leader's declaration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
-pub enum Fence {
+pub enum KillMechanism {
     /// Not reported yet.
     #[default]
     Unknown,
     PidNamespace,
     Cgroup,
+    /// The host has no such mechanism.
     Weak,
 }
 
-impl Fence {
-    /// Whether a shim's death is guaranteed to end the process tree (rule P11). Unknown guarantees nothing.
+impl KillMechanism {
+    /// Whether a shim's death is guaranteed to end the process tree (rule P11). `Unknown` guarantees nothing.
     #[must_use]
     pub const fn is_strong(self) -> bool {
         matches!(self, Self::PidNamespace | Self::Cgroup)
@@ -94,15 +100,15 @@ impl Fence {
 /// What an agent reports about its machine when it connects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct HostFacts {
-    /// The number of slots; 0 keeps the number that the host joined with.
+    /// The number of slots. 0 means that the host keeps the number that it joined with.
     pub slots: u32,
-    /// Thousandths of a core. 0 means unknown, and then no runner that reserves CPU fits.
+    /// The CPU capacity in thousandths of a core. 0 means unknown; the host then gets no runner that reserves CPU.
     pub cpu_milli: u64,
-    /// 0 means unknown, and then no runner that reserves memory fits.
+    /// 0 means unknown; the host then gets no runner that reserves memory.
     pub memory_bytes: u64,
     /// What the host can do, by name, such as `cgroup2` or `program:claude`.
     pub features: Vec<String>,
-    pub fence: Fence,
+    pub fence: KillMechanism,
 }
 
 /// Whether the shims of a host enforce deadlines (rule P13).
@@ -110,9 +116,10 @@ pub struct HostFacts {
 pub enum LeaseBound {
     /// This is the cluster's only host. Its shims have no deadlines, and its runners are never fenced.
     Unbounded,
-    /// A second host has joined. This host now gets leases with deadlines, but its runners cannot be fenced until it confirms that all its
-    /// shims have one.
+    /// A second host has joined, so this host is switching to deadlines. Its runners cannot be fenced until it confirms that
+    /// every shim has a deadline.
     Bounding,
+    /// Every shim has a deadline, so the runners can be fenced.
     Bounded,
 }
 
@@ -134,17 +141,19 @@ pub struct HostLease {
     /// The length of the lease.
     pub ttl_ms: u64,
     pub bound: LeaseBound,
-    /// The longest extension of lease and holds that the host may have received during cluster maintenance, and has not confirmed dropping;
-    /// 0 if none (rule P13).
+    /// During cluster maintenance, the leader extends leases and holds. This is the longest extension that the host might still
+    /// be using, or 0 once the host has confirmed that it uses none (rule P13).
     pub widened_ms: u64,
 }
 
-/// A reboot that is not confirmed yet: the new boot id may come from a clone of a machine that still runs (rule P8).
+/// A reboot that is not confirmed yet. The host has reported a new kernel boot id, but the report might come from a clone while
+/// the original machine still runs (rule P8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Reboot {
-    /// The host epoch of the earlier boot. The reboot is confirmed if no renewal for it arrives for the length of the holds.
+    /// The host epoch of the earlier boot. The reboot is confirmed once this host epoch has gone without a lease renewal for
+    /// longer than its runners' holds.
     pub old: Epoch,
-    /// The position of the log entry that recorded the new boot id. Runners placed before it belong to the earlier boot.
+    /// The position of the log entry that recorded the new boot id. Runners placed before that entry belong to the earlier boot.
     pub at: Epoch,
 }
 
@@ -159,50 +168,56 @@ pub struct HostRecord {
     pub cpu_milli: u64,
     pub memory_bytes: u64,
     pub features: Vec<String>,
-    pub fence: Fence,
-    /// The kernel's boot id, from the newest connection; empty until the first.
+    pub fence: KillMechanism,
+    /// The kernel's boot id, from the newest connection; empty until the host first connects.
     pub boot_id: String,
-    /// The previous boot id: a return to it means that two machines share this identity (rule P8).
+    /// The previous boot id. If the host reports this id again, two machines share its identity (rule P8).
     pub previous_boot_id: String,
-    /// The current host epoch (rule P3). It is `None` before the first connection, from a fence until the host has reconnected, and after
-    /// removal.
+    /// The current host epoch (rule P3). It is `None` before the first connection, from a fence or a recovery until the host has
+    /// reconnected, and after removal.
     pub host_epoch: Option<Epoch>,
-    /// The host epoch that ended last, until the host gets a new one. Later fences for runners with longer holds name it (rule P7).
+    /// The last host epoch, whether a fence, a recovery or the host's removal ended it. It is kept until the host gets a new one,
+    /// because later fences must refer to it (rule P7). Several fences can be needed, since each covers only the runners whose
+    /// hold has run out.
     pub fenced: Option<Epoch>,
-    /// The epochs that a fence has covered. The host is not admitted again while it reports one of them as running (rule P3).
+    /// The runners that a fence has covered, each with its epoch at that time. The host is not admitted again while it reports
+    /// one of these epochs as running (rule P3).
     pub covered: BTreeMap<RunnerId, Epoch>,
     pub rebooted: Option<Reboot>,
     pub lease: HostLease,
-    /// True from a recovery until the host has sent the full list of its runners (rule P30).
+    /// Whether the host has yet to send the full list of its runners after a recovery (rule P30).
     pub unlisted: bool,
-    /// The number of the newest connection. The agent increments it and stores it on its disk (rule P14).
+    /// The sequence number of the newest connection. The agent keeps this counter on disk, and increments it for each
+    /// connection (rule P14).
     pub connection: u64,
     /// The node that the host last connected to.
     pub gateway: Option<NodeId>,
     /// Whether the host is closed to new runners.
     pub cordoned: bool,
-    /// Whether two machines have alternated under this identity (rule P8). Uncordoning the host clears it.
+    /// Whether two machines have been found to connect as this host (rule P8). Uncordoning the host clears it.
     pub cloned: bool,
-    /// Cordoned in order to be emptied: runners that may run elsewhere were asked to move.
+    /// Whether the host was cordoned in order to empty it. The runners that are allowed to run elsewhere were asked to move.
     pub draining: bool,
-    /// The hash of its newest public key.
+    /// The hash of the host's newest public key (its SubjectPublicKeyInfo).
     pub spki: SpkiHash,
     pub joined_at: Millis,
     /// When `state` was entered.
     pub since: Millis,
     pub agent_version: String,
-    /// How many runners unknown to the cluster the host has reported since the last recovery (rule P14). It is not serialized while
-    /// 0, so that the hash of older rows stays the same.
+    /// The number of runners that the host has reported since the last recovery and that the cluster does not know (rule P14).
+    ///
+    /// Nodes compare hashes of their serialized state. This field and the following ones are left out while they are zero or
+    /// empty, so that records from before the fields existed keep their hash.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     #[serde(rename = "strangers")]
     pub unknown_runners: u32,
-    /// Countable resources that an operator has declared.
+    /// Countable resources, such as GPUs, that an operator has declared.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: Amounts,
-    /// Sorted tags that keep away every runner that does not tolerate all of them.
+    /// Tags that restrict placement, sorted. A runner is placed here only if its launch request lists all of them as tolerated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<String>,
-    /// Its agent reports that it is short of memory.
+    /// Whether the agent reports that the host is short of memory.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub memory_pressure: bool,
 }
@@ -219,7 +234,7 @@ impl HostRecord {
             cpu_milli: 0,
             memory_bytes: 0,
             features: Vec::new(),
-            fence: Fence::Unknown,
+            fence: KillMechanism::Unknown,
             boot_id: String::new(),
             previous_boot_id: String::new(),
             host_epoch: None,

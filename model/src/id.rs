@@ -1,7 +1,8 @@
-//! The types of ids and names. They are validated when parsed, ordered, and cheap to clone.
+//! The types of ids and names. They are validated when parsed, can be sorted, and are cheap to clone.
 //!
-//! The incarnation is a number that each recovery (a restore from a backup, or a forced recovery of a lost quorum) raises. Epochs and event
-//! ids are positions in the Raft log. They begin with the incarnation, so they keep growing even when a recovery loses log entries.
+//! The cluster's *incarnation* is a number that increases with each recovery (a restore from a backup, or a forced recovery from
+//! a lost quorum). Epochs and event ids are positions in the Raft log. They begin with the incarnation, so they keep growing even
+//! when a recovery loses log entries.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,19 +14,20 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// Crockford base32 in lowercase. It has no `i`, `l`, `o` or `u`, which are easily confused when read aloud.
 pub const ID_ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
-/// Names are used as DNS labels, AMQP routing words, metric labels and path parts: 63 bytes fits all of them.
+/// Names are used as DNS labels, parts of AMQP routing keys, metric labels and path components. All of these allow 63 bytes.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// Why a text is not a valid identifier. `what` is the kind of identifier, such as "runner id", and `text` is the start of the input.
+/// Why a text is not a valid identifier. `what` is the kind of identifier, such as "runner id", and `text` is the start of the
+/// input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    /// Not a name: see [`NAME_BYTES_MAX`] and the rule in the message.
+    /// The text breaks the rule for names, which the error message states.
     #[error("{what} {text:?} is not valid: 1 to 63 of a-z, 0-9 and '-', not starting with '-'")]
     Name { what: &'static str, text: String },
-    /// Not an id of the fixed length over [`ID_ALPHABET`].
+    /// The text has the wrong length for an id, or a character outside [`ID_ALPHABET`].
     #[error("{what} {text:?} is not valid: {length} characters of 0-9 and a-z without i, l, o, u")]
     Id { what: &'static str, text: String, length: usize },
-    /// Not numbers separated by dots.
+    /// The text is not the expected number, or the expected numbers separated by dots.
     #[error("{what} {text:?} is not valid: expected {expected}")]
     Number { what: &'static str, text: String, expected: &'static str },
 }
@@ -61,17 +63,17 @@ macro_rules! text_serde {
 }
 
 /// Defines an id type of `$length` characters from [`ID_ALPHABET`]. `$what` names the type in error messages.
-macro_rules! fixed_id {
+macro_rules! id_type {
     ($(#[$doc:meta])* $type:ident, $length:literal, $what:literal) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $type([u8; $length]);
 
         impl $type {
-            /// Characters of the text form.
+            /// The number of characters in the text form.
             pub const LENGTH: usize = $length;
 
-            /// Made from random bytes: the low five bits of each become one character.
+            /// Creates an id from random bytes. The low five bits of each byte select one character.
             #[must_use]
             pub fn from_random(random: [u8; $length]) -> Self {
                 Self(random.map(|byte| ID_ALPHABET[usize::from(byte & 31)]))
@@ -80,7 +82,7 @@ macro_rules! fixed_id {
             /// The text form.
             #[must_use]
             pub fn as_str(&self) -> &str {
-                // Only characters of the ASCII alphabet ever get in.
+                // This cannot fail, because every byte comes from `ID_ALPHABET`, which is ASCII.
                 std::str::from_utf8(&self.0).unwrap_or_default()
             }
         }
@@ -113,7 +115,7 @@ macro_rules! fixed_id {
 }
 
 /// Defines a name type, whose text must pass [`is_name`]. `$what` names the type in error messages.
-macro_rules! name {
+macro_rules! name_type {
     ($(#[$doc:meta])* $type:ident, $what:literal) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -155,36 +157,37 @@ macro_rules! name {
     };
 }
 
-fixed_id!(
+id_type!(
     /// Identifies a cluster for its whole life.
     ClusterId, 16, "cluster id"
 );
-fixed_id!(
-    /// Identifies a runner through all its restarts.
+id_type!(
+    /// Identifies a runner (a command that the cluster runs). The id stays the same across restarts.
     RunnerId, 10, "runner id"
 );
-fixed_id!(
-    /// Identifies a host from its join to its removal.
+id_type!(
+    /// Identifies a host from the time it joins the cluster until it is removed.
     HostId, 10, "host id"
 );
-fixed_id!(
-    /// Identifies a token, such as the join token with which a machine or a user enters the cluster. It is not the token's secret.
+id_type!(
+    /// Identifies an access token, such as the join token with which a machine or a user enters the cluster. The id is not the
+    /// token's secret.
     TokenId, 10, "token id"
 );
-name!(
+name_type!(
     /// A project's name, which is also its id.
     ProjectName, "project name"
 );
-name!(
+name_type!(
     /// A user's name, which is also the user's id.
     UserName, "user name"
 );
-name!(
+name_type!(
     /// What people call a host; unique among hosts that are not removed.
     HostName, "host name"
 );
-name!(
-    /// What people call a runner; unique among live runners.
+name_type!(
+    /// What people call a runner; unique among runners that have not ended.
     RunnerName, "runner name"
 );
 
@@ -208,13 +211,13 @@ impl FromStr for NodeId {
     }
 }
 
-/// The cluster's incarnation (rule P1 in docs/protocol.md). Two clusters with the same `n` and different nonces are unrelated, for example
-/// two restores of one backup.
+/// The cluster's incarnation (rule P1 in docs/protocol.md). Two restores of one backup get the same `n` but different nonces, and
+/// count as different clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnation {
-    /// Counts from 1.
+    /// The incarnation's number, which counts from 1.
     pub n: u64,
-    /// Random, tells two clusters with the same `n` apart.
+    /// Random bytes that distinguish two clusters with the same `n`.
     pub nonce: [u8; 16],
 }
 
@@ -224,14 +227,17 @@ fn parse_dotted<const N: usize>(text: &str) -> Option<[u64; N]> {
     let mut parts = text.split('.');
     for number in &mut numbers {
         let part = parts.next()?;
-        // `parse` alone would also take "+1".
+        // `parse` alone would also accept "+1".
         *number = part.bytes().all(|b| b.is_ascii_digit()).then(|| part.parse().ok())??;
     }
     parts.next().is_none().then_some(numbers)
 }
 
-/// A position in the Raft log, qualified by the incarnation. It has three uses. The entry that placed a runner identifies that start of
-/// the runner (rule P2). The entry that admitted a host identifies that admission (rule P3). Any entry identifies the state as of it.
+/// The position of an entry in the Raft log, together with the incarnation. It has three uses:
+///
+/// - The position of the entry that assigned a runner to a host identifies that start of the runner (rule P2).
+/// - The position of the entry that admitted a host to the cluster identifies that admission (rule P3).
+/// - The position of any entry identifies the cluster's state just after that entry was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch {
     /// The cluster's incarnation when the entry was applied.
@@ -261,14 +267,15 @@ impl FromStr for Epoch {
 
 text_serde!(Epoch, ToString::to_string);
 
-/// The position of an event in the event log. The default value sorts before every event.
+/// The position of an event in the event log. Applying one Raft log entry can emit several events. The default value sorts before
+/// every event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct EventId {
     /// The cluster's incarnation when the entry was applied.
     pub incarnation: u64,
-    /// The log index of the entry that emitted it.
+    /// The Raft log index of the entry that emitted the event.
     pub index: u64,
-    /// Counts from 0 within the entry.
+    /// The event's number among the events of that entry, counted from 0.
     pub ordinal: u32,
 }
 
@@ -321,22 +328,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_follow_the_rule() {
+    fn only_valid_names_are_accepted() {
         for good in ["a", "0", "a-b", "web-1-", &"x".repeat(63)] {
             assert_eq!(good.parse::<ProjectName>().unwrap().as_str(), good);
         }
         for bad in ["", "-a", "A", "a.b", "a_b", "a b", "ä", &"x".repeat(64)] {
-            assert!(bad.parse::<ProjectName>().is_err(), "{bad:?} passed");
+            assert!(bad.parse::<ProjectName>().is_err(), "{bad:?} was accepted");
         }
     }
 
     #[test]
-    fn ids_have_one_length_and_alphabet() {
+    fn ids_have_a_fixed_length_and_alphabet() {
         let id = RunnerId::from_random([0, 1, 31, 32, 255, 9, 10, 17, 18, 20]);
         assert_eq!(id.to_string(), "01z0z9ahjm");
         assert_eq!(id.to_string().parse::<RunnerId>().unwrap(), id);
         for bad in ["", "01z0z9ahj", "01z0z9ahjmm", "01z0z9ahju", "01Z0z9ahjm", "01z0z9ahé"] {
-            assert!(bad.parse::<RunnerId>().is_err(), "{bad:?} passed");
+            assert!(bad.parse::<RunnerId>().is_err(), "{bad:?} was accepted");
         }
     }
 
@@ -347,7 +354,7 @@ mod tests {
         assert!(epoch("2.3") < epoch("2.20"));
         assert_eq!(epoch("1.42").to_string(), "1.42");
         for bad in ["", "1", "1.", ".1", "1.2.3", "+1.2", "1.-2", "a.b", "1.99999999999999999999"] {
-            assert!(bad.parse::<Epoch>().is_err(), "{bad:?} passed");
+            assert!(bad.parse::<Epoch>().is_err(), "{bad:?} was accepted");
         }
     }
 

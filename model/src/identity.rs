@@ -1,5 +1,5 @@
-//! The identities that can send commands, and their registered keys. The table of keys decides who a caller is; a certificate is only the
-//! means by which a caller presents its key to the node.
+//! The identities that can send commands to the cluster, and their registered public keys. A node identifies a caller by looking
+//! up the caller's key among the [`KeyRecord`]s. A TLS certificate serves only to present that key to the node.
 
 use std::fmt;
 use std::str::FromStr;
@@ -48,6 +48,7 @@ impl FromStr for Actor {
             Some(("node", id)) => id.parse().map(Self::Node),
             Some(("host", id)) => id.parse().map(Self::Host),
             Some(("user", name)) => name.parse().map(Self::User),
+            // An identity is not a number, but `IdError::Number` is the variant whose message can name the expected format.
             _ => Err(IdError::Number {
                 what: "identity",
                 text: text.chars().take(80).collect(),
@@ -57,7 +58,8 @@ impl FromStr for Actor {
     }
 }
 
-/// The kind of identity that a join token admits.
+/// The kind of identity that can join the cluster with a given *join token*, which is a secret for one join. This is unrelated to
+/// [`Roles`], which holds a user's permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Role {
     Node,
@@ -66,7 +68,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As written in tokens and messages.
+    /// The name that appears in join tokens and in messages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -77,17 +79,19 @@ impl Role {
     }
 }
 
-/// One registered public key. Removed keys are kept: a revoked key stays revoked, even across restores (rule P30 in docs/protocol.md).
+/// One registered public key. The record of a removed key is kept, so that the key stays revoked even after a restore from a
+/// backup (rule P30 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct KeyRecord {
     pub spki: SpkiHash,
     /// Whose key it is. Never [`Actor::System`].
     pub identity: Actor,
     pub registered_at: Millis,
-    /// The join token with which the key was registered; none for the first node and admin, and for renewed keys.
+    /// The join token with which the key was registered. It is `None` for the keys of the cluster's first node and first admin,
+    /// and for a key that was registered by renewing an earlier key.
     pub token: Option<TokenId>,
     pub removed: bool,
-    /// Set if the row stands for a secret, such as an API token, instead of a public key.
+    /// Set if this record stands for a secret, such as an API token, instead of a public key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bearer: Option<Arc<Bearer>>,
 }
@@ -98,7 +102,8 @@ pub struct UserRecord {
     pub name: UserName,
     pub created_at: Millis,
     pub removed: bool,
-    /// `None` means admin. Read it through [`Self::roles`].
+    /// `None` means that the user is an admin. The method [`Self::roles`] handles that case, so call it instead of reading this
+    /// field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
     /// How many times rights were taken away from this user. Nodes close the user's connections each time.
@@ -116,7 +121,7 @@ mod tests {
             assert_eq!(text.parse::<Actor>().unwrap().to_string(), text);
         }
         for bad in ["", "root", "node/x", "node/0", "host/short", "user/", "user/A"] {
-            assert!(bad.parse::<Actor>().is_err(), "{bad:?} passed");
+            assert!(bad.parse::<Actor>().is_err(), "{bad:?} was accepted");
         }
     }
 }

@@ -1,18 +1,18 @@
-//! Which user account a runner runs as on its host.
+//! Isolation determines which Unix user a runner runs as. A *runner* is one command that the cluster runs on one of its hosts.
 
 use serde::Serialize;
 
 use crate::host::HostRecord;
 
-/// A host's agent reports what it can do as a list of words, its features. This one means that the host offers [`Isolation::User`].
-pub const FEATURE: &str = "isolation:user";
-/// The feature of a host that applies [`Isolation::User`] to every runner, even if the launch did not ask for it.
-pub const ALWAYS_FEATURE: &str = "isolation:always";
+/// The feature of a host that offers [`Isolation::User`]. A *feature* is a word by which a host reports a capability.
+pub const USER_ISOLATION_FEATURE: &str = "isolation:user";
+/// The feature of a host that applies [`Isolation::User`] to every runner, even to runners that were launched without isolation.
+pub const FORCED_ISOLATION_FEATURE: &str = "isolation:always";
 
 /// The levels of isolation, from the weakest to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize)]
 pub enum Isolation {
-    /// The runner runs as the same Unix user as the host's agent.
+    /// The runner runs as the same Unix user as the host agent, the daemon that starts it.
     #[default]
     Process,
     /// The runner runs as a Unix user that belongs to the person who launched it.
@@ -31,7 +31,7 @@ impl Isolation {
 
     #[must_use]
     pub fn is_offered_by(self, host: &HostRecord) -> bool {
-        self == Self::Process || host.features.iter().any(|feature| feature == FEATURE)
+        self == Self::Process || host.features.iter().any(|feature| feature == USER_ISOLATION_FEATURE)
     }
 }
 

@@ -1,47 +1,48 @@
-//! The cluster's replicated state and the commands that change it. Every node applies the same Raft entries with this crate.
+//! The cluster's replicated state and the commands that change it. The cluster runs users' programs, called *runners*, on
+//! machines called *hosts*. The *nodes* manage the cluster, and every node applies the same Raft log entries with this crate.
 //!
-//! ```text
-//! Entry ──> apply(State, Changes, LogPosition) ──> Outcome{reply, events}
-//!             │ rows by table, derived indexes        Changes: rows + events of the batch, persisted as one write
-//!             └ command/<name>.rs: one file per command
-//! ```
+//! The [`State`] consists of tables of records, called *rows*, and of indexes that are derived from the rows. [`apply()`] applies
+//! one [`Entry`] to the state and returns an [`Outcome`]: the command's reply, and the events that describe what changed. It also
+//! collects the changed rows and the events in [`Changes`], so that the caller can persist several entries with one write to
+//! disk. Each command has its own file in `command/`.
 //!
-//! A row is one record of the state, and a batch is the entries that are applied between two writes to disk.
+//! The state holds the cluster's settings and current time, nodes, users, hosts, the public keys that are allowed to connect, the
+//! tokens for joining the cluster, projects, runners, sessions (conversations of coding agents), secrets, and recent request ids
+//! with their replies. It also holds the size of the event log; the `raft` crate stores the events themselves. Data that changes
+//! periodically (hosts' heartbeats and load) or is large (terminal output) is not replicated. Neither are the indexes, which each
+//! node derives for itself.
 //!
-//! Replicated: the cluster and its clock, nodes, users, hosts, registered keys, join tokens, projects, runners, sessions,
-//! secrets, recent request ids with their replies, and the size of the event log (the `raft` crate stores the events themselves).
-//! Not replicated: anything periodic (lease renewals, load), anything large (terminal output), anything derived (indexes).
-//!
-//! The crate uses no clocks, randomness, I/O, async or hash maps. Time and ids come in with the entry; the same entries in the same
-//! order give the same state and events on every node. A refused command is an ordinary reply, not an error of `apply`.
+//! The crate reads no clock, and uses no randomness, I/O, async or hash maps. Each entry carries the time and any new ids that it
+//! needs, so the same entries in the same order give the same state and events on every node. If a command is refused, the
+//! refusal is an ordinary reply, not an error of `apply`.
 
 mod apply;
 mod audit;
-pub mod bearer;
-pub mod canonical;
+pub mod bearer; // API tokens and browser sign-ins.
+pub mod canonical; // A deterministic serialisation, for hashes and sizes.
 mod changes;
-pub mod channel;
+pub mod channel; // Destinations for people's notifications.
 pub mod cluster;
 pub mod command;
 pub mod constraints;
-pub mod dedup;
-mod end;
+pub mod dedup; // Makes a retried request take effect only once.
+mod end; // Whether a runner starts again after it has ended.
 mod entry;
 pub mod event;
-mod fit;
-pub mod history;
+mod fit; // Whether a runner fits on a given host.
+pub mod history; // Tracks the export of the event log.
 pub mod host;
 mod id;
 pub mod identity;
-pub mod inbox;
+pub mod inbox; // Questions that coding agents ask people.
 pub mod invariant;
 pub mod isolation;
-mod lease;
+mod lease; // When the runners of a silent host can be declared dead.
 mod lifecycle;
 pub mod limits;
-mod load;
-mod parent;
-pub mod parking;
+mod load; // What the runners on a host have reserved.
+mod parent; // Which runner started a session.
+pub mod parking; // Sessions that must give up their host for a while.
 pub mod project;
 pub mod query;
 pub mod queue;
@@ -50,7 +51,7 @@ mod recovery;
 mod reply;
 pub mod restart;
 pub mod role;
-mod room;
+mod room; // Whether the hosts have capacity for new runners.
 mod row;
 pub mod runner;
 pub mod schedule;
@@ -60,7 +61,7 @@ pub mod spending;
 mod state;
 mod time;
 pub mod token;
-mod tx;
+mod tx; // The transaction in which one entry is applied.
 
 pub use apply::apply;
 pub use audit::{AuditRecord, CHAIN_START, ChainRecord, Link};
@@ -72,26 +73,28 @@ pub use command::{Command, NEWEST_CLUSTER_VERSION, VERSION_6};
 pub use dedup::{DedupRecord, StoredReply};
 pub use entry::{Entry, LogPosition};
 pub use event::{EventKind, RecordedEvent, SegmentRecord};
-pub use fit::{Misfit, Need, fits_nowhere, misfit, misfits};
-pub use history::{Backlog, Held, HistoryRecord, RelayCursor};
-pub use host::{Fence, HostFacts, HostLease, HostRecord, HostState, Labels, LeaseBound, Reboot};
+pub use fit::{Misfit, Need, all_misfit_reasons, first_misfit_reason, fits_nowhere};
+pub use history::{Backlog, ExportRecord, Held, RelayCursor};
+pub use host::{HostFacts, HostLease, HostRecord, HostState, KillMechanism, Labels, LeaseBound, Reboot};
 pub use id::{
     ClusterId, Epoch, EventId, HostId, HostName, ID_ALPHABET, IdError, Incarnation, NAME_BYTES_MAX, NodeId,
     ProjectName, RunnerId, RunnerName, TokenId, UserName,
 };
 pub use identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
 pub use isolation::Isolation;
-pub use lease::waited_enough;
+pub use lease::has_silence_outlasted;
 pub use limits::*;
 pub use load::HostLoad;
 pub use parent::Parent;
 pub use project::ProjectRecord;
 pub use quota::{ProjectFile, Quotas};
-pub use reply::{Code, Covered, ObservedKey, Outcome, RefusedCoverage, RefusedPlacement, Rejected, Reply};
+pub use reply::{
+    Code, CoveredEpoch, ObservedKey, Outcome, RefusedCoverage, RefusedPlacement, Rejected, Reply,
+};
 pub use restart::{LastStart, Retry};
 pub use row::{Row, RowKey, Table};
 pub use runner::{
-    EarlierBoot, Exit, Lost, Marks, OnDisconnect, QueuePlace, RestartPolicy, RunnerRecord, RunnerSpec,
+    EarlierBoot, Exit, LostReason, Marks, OnDisconnect, QueuePlace, RestartPolicy, RunnerRecord, RunnerSpec,
     RunnerState, ShownState, Want,
 };
 pub use secret::SecretRecord;
@@ -100,6 +103,8 @@ pub use state::{EventTotals, State};
 pub use time::{DAY_MS, Millis};
 pub use token::{TokenRecord, TokenState};
 
+// `lab` holds test helpers that the unit tests share with the integration tests. The helpers refer to this crate by its external
+// name.
 #[cfg(test)]
 extern crate self as stratavore_model;
 

@@ -1,34 +1,40 @@
-//! The changes of a runner's state that several commands share: ending it, queueing it again, marking it lost and asking it to stop.
+//! A *runner* is a program that the cluster runs on one of its hosts. This file has the changes to a runner's record that several
+//! Raft commands share: ending the runner, queueing it again, marking it lost and asking it to stop.
 //!
+//! - A runner is *pending* while it waits in the queue, and *placed* once it has been assigned to a host. It is *live* until it
+//!   ends.
 //! - An *epoch* is one start of a runner.
 //! - An ended runner is *settled* once it is proven that none of its processes is left.
 //! - A runner is *lost* while the cluster cannot tell whether it runs.
-//! - A project may have only so many runners at once. A runner that counts towards that limit is `admitted`, and holds a *quota place*.
-//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere.
-//! - A *parked* session has released its host, and resumes later.
-//! - A runner's `marks` are notes about its current start, such as that it is moving or parked.
+//! - A project's quota limits how many runners it has at once. A runner that counts towards the quota is `admitted`, and holds a
+//!   *quota place*.
+//! - A *fence* is the Raft leader's declaration that the runners on an unresponsive host are dead, which allows them to start
+//!   elsewhere.
+//! - A *session* is a conversation with a coding agent, which a runner runs. A *parked* session has been stopped for the time
+//!   being, for example because its budget is used up. Its runner waits in the queue.
+//! - A runner's `marks` are extra facts about its current epoch, such as that it is being moved to another host or parked.
 //!
-//! Cluster version 6 fixed bugs of the first release. Until an operator raises a cluster to that version, the old behaviour stays, so that
-//! old and new nodes apply entries identically.
+//! The cluster version selects the behaviour that all nodes use. Version 6 fixed several bugs. The old behaviour stays until an
+//! operator raises the cluster to that version, so that old and new nodes apply Raft entries identically during an upgrade.
 
 use std::sync::Arc;
 
 use crate::command::VERSION_6;
-use crate::end::{self, Next, version_5};
+use crate::end::{self, EndDecision, version_5};
 use crate::event::EventKind;
-use crate::host::Fence;
+use crate::host::KillMechanism;
 use crate::id::ProjectName;
 use crate::parking;
 use crate::restart::{EARLIER_STARTS_MAX, LastStart, RESTART_BACKOFF, RESTART_LIMIT, Retry};
-use crate::runner::{Exit, Lost, Marks, OnDisconnect, QUOTA_REACHED, RunnerRecord, RunnerState, Want};
+use crate::runner::{Exit, LostReason, Marks, OnDisconnect, QUOTA_REACHED, RunnerRecord, RunnerState, Want};
 use crate::session::owner;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// End reason of a runner that a reboot ended.
+/// End reason of a runner whose host has rebooted.
 pub(crate) const HOST_REBOOTED: &str = "host_rebooted";
 
-/// End reason of a runner that a fence ended.
+/// End reason of a runner that a fence has declared dead.
 pub(crate) const HOST_FENCED: &str = "host_fenced";
 
 /// End reason of a runner that an operator declared dead.
@@ -37,7 +43,7 @@ pub(crate) const DECLARED_DEAD: &str = "declared_dead";
 /// End reason of a runner whose host an operator removed by force (rule P18 in docs/protocol.md).
 pub(crate) const LOST_WITH_HOST: &str = "lost_with_host";
 
-/// Reason of a runner that was killed before it was placed.
+/// End reason of a runner that was killed before it was placed.
 pub(crate) const KILLED: &str = "killed";
 
 /// End reason of a runner that exceeded its `--max-runtime`.
@@ -47,55 +53,60 @@ pub(crate) const MAX_RUNTIME: &str = "max_runtime";
 pub(crate) const CLOSED_WHILE_LOST: &str = "closed_while_lost";
 
 /// How an epoch ends.
-pub(crate) struct End {
+pub(crate) struct EpochEnd {
     pub(crate) state: RunnerState,
     pub(crate) exit: Option<Exit>,
     pub(crate) reason: String,
-    /// Whether its process tree is proven gone (rule P8).
+    /// Whether it is proven that none of the epoch's processes is left (rule P8).
     pub(crate) settled: bool,
 }
 
-/// Ends a live runner and records how. If [`end::decide`] restarts it, the runner is queued again now, or later by [`settle`] if some of
-/// its processes may be left.
-pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: End) {
+/// Ends a live runner's epoch and records how it ended. [`end::decide`] decides whether the runner restarts. If so, a settled
+/// runner is queued again at once. If some of its processes might be left, [`settle`] queues it later.
+pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: EpochEnd) {
+    // The module `owner` has the rules for a runner that runs a session. If the coding agent could not be started for an
+    // automatic resume, this call changes `ending` to a failed start, which can be retried on another host.
     owner::detect_failed_start(&runner, &mut ending);
-    let mut next = end::decide(&runner, &ending, tx.now());
-    // A session does not resume by itself once too many hosts have died under it.
+    let mut decision = end::decide(&runner, &ending, tx.now());
+    // A session does not resume automatically once too many hosts have died while running it.
     if !owner::record_end_and_may_resume(tx, &runner, &ending.reason) {
-        (next, ending.reason) = (Next::Stays, owner::LOST_THREE_HOSTS.into());
+        (decision, ending.reason) = (EndDecision::StaysEnded, owner::LOST_THREE_HOSTS.into());
     }
-    if next == Next::GaveUp {
+    if decision == EndDecision::GaveUp {
         (ending.state, ending.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
     }
     let project = runner.project.clone();
-    let parked = parking::mark_after(&runner, &ending).filter(|_| matches!(next, Next::Again { .. }));
+    let parked = parking::parked_mark_after(&runner, &ending)
+        .filter(|_| matches!(decision, EndDecision::Restarts { .. }));
     let runner = record_end(tx, runner, ending);
-    // The `boot` mark says that the runner ran under an earlier boot of its host. It is needed only until the runner is settled.
+    // The `boot` mark says that the host has rebooted since the runner started. The mark is needed only until the runner is
+    // settled.
     let boot = runner.marks.boot.filter(|_| !runner.settled);
     let marks = Marks { boot, moves: false, parked, ..runner.marks };
     let runner = RunnerRecord { restart_wanted: false, marks, ..runner };
-    match next {
-        Next::Stays | Next::GaveUp => tx.put_runner(runner),
-        // Queue it before admitting others, so that it can take back the quota place that it has just freed.
-        Next::Again { retry, why } if runner.settled => {
+    match decision {
+        EndDecision::StaysEnded | EndDecision::GaveUp => tx.put_runner(runner),
+        // Queue the runner before `admit_waiting` runs, so that it can take back the quota place that it has just freed.
+        EndDecision::Restarts { retry, why } if runner.settled => {
             requeue(tx, RunnerRecord { retry: Some(retry), ..runner }, &why);
         }
-        Next::Again { retry, .. } => {
+        EndDecision::Restarts { retry, .. } => {
             tx.put_runner(RunnerRecord { retry: Some(retry), restart_wanted: true, ..runner });
         }
     }
     admit_waiting(tx, &project);
 }
 
-/// Marks an ended runner as settled, and restarts it if that was decided at its end (rules P8, P15).
+/// Marks an ended runner as settled (rules P8, P15). If a restart was decided when the runner ended, the runner is queued again,
+/// unless a live runner has taken its name since.
 pub(crate) fn settle(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let will_restart = runner.restart_wanted && tx.state().live_runner_named(&runner.name).is_none();
     let marks = Marks { boot: None, ..runner.marks };
     let now = tx.now();
-    // The runner waits out the rest of its back-off; there is no wait if it is not restarted.
+    // If the runner restarts, it still waits for the rest of its back-off delay. Otherwise the delay is cleared.
     let retry = runner.retry.clone().map(|retry| {
         let left_ms = if will_restart { retry.not_before.since(now) } else { 0 };
-        retry.after(now, left_ms)
+        retry.with_delay(now, left_ms)
     });
     let runner = RunnerRecord { settled: true, restart_wanted: false, marks, retry, ..runner };
     tx.put_runner(runner.clone());
@@ -104,24 +115,29 @@ pub(crate) fn settle(tx: &mut Tx<'_>, runner: RunnerRecord) {
     }
 }
 
-/// The reason of a start that had to wait for the last start's leftover processes to exit.
+/// The reason in the restart event of a runner that had to wait until the processes of its previous epoch had exited.
 const LEFTOVERS_GONE: &str = "nothing of its last start is left";
 
-/// Ends an epoch without a report from its host, because its end is proven or an operator has declared it (rules P8, P15). An epoch that
-/// had already ended becomes settled.
-pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
-    if !tx.state().is_at(VERSION_6) {
+/// Ends an epoch although its host has not reported the end. Either the cluster has proof that the epoch is over, or an operator
+/// has declared it dead (rules P8, P15). If the runner has already ended, this only settles it.
+pub(crate) fn end_epoch_without_report(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
+    if !tx.state().is_version_at_least(VERSION_6) {
         return version_5::close_epoch(tx, runner, reason);
     }
     if !runner.is_live() {
         return settle(tx, runner);
     }
     let exit = Some(Exit { reason: reason.to_owned(), ..Exit::default() });
-    end_epoch(tx, runner, End { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true });
+    end_epoch(
+        tx,
+        runner,
+        EpochEnd { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true },
+    );
 }
 
-/// Records the end, with its event.
-pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) -> RunnerRecord {
+/// Writes `end` into the runner's record and emits the event for it. Returns the updated record.
+pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: EpochEnd) -> RunnerRecord {
+    // `leftovers` lists the runner's processes that the host could not kill.
     let has_leftovers = end.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
     runner.state = end.state;
     runner.exit = end.exit.map(Arc::new);
@@ -129,6 +145,7 @@ pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) ->
     runner.lost = None;
     runner.admitted = false;
     if let Some(retry) = &mut runner.retry {
+        // `not_before` is the end of the back-off delay before a restart. 0 means that there is no delay.
         retry.not_before = Millis(0);
     }
     runner.ended_at = Some(tx.now());
@@ -137,17 +154,19 @@ pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) ->
         RunnerState::Failed => EventKind::RunnerFailed,
         _ => EventKind::RunnerStopped,
     };
-    tx.runner_event(kind, &runner, &runner.reason);
+    tx.emit_runner_event(kind, &runner, &runner.reason);
     tx.put_runner(runner.clone());
     runner
 }
 
-/// Makes an ended, settled runner pending again: same id, and a new epoch once it is placed. `why` is for the event.
+/// Makes an ended, settled runner pending again. It keeps its id, and gets a new epoch once it is placed. `why` is the reason
+/// that the restart event shows.
 pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
-    let runner = if tx.state().is_at(VERSION_6) { with_last_start(runner) } else { runner };
+    let runner =
+        if tx.state().is_version_at_least(VERSION_6) { add_last_start_to_history(runner) } else { runner };
     // `spec.god` is an operator's reason for exempting the runner from quotas. It is empty for a normal runner.
     let admitted = !runner.spec.god.is_empty() || has_quota_place(tx, &runner.project);
-    let queued = tx.next_place();
+    let queue_place = tx.next_queue_place();
     let is_backing_off = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
     let parked = runner.marks.parked;
     let reason = match (admitted, parked) {
@@ -158,26 +177,27 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     };
     let runner = RunnerRecord {
         admitted,
-        queued,
+        queued: queue_place,
         reason: reason.into(),
         restarts: runner.restarts.saturating_add(1),
         marks: Marks { parked, ..Marks::default() },
-        ..unplaced(runner)
+        ..reset_to_pending(runner)
     };
-    tx.runner_event(EventKind::RunnerRestarted, &runner, why);
+    tx.emit_runner_event(EventKind::RunnerRestarted, &runner, why);
     parking::emit_parked_events(tx, &runner);
     if !admitted {
-        tx.runner_event(EventKind::RunnerQueued, &runner, QUOTA_REACHED);
+        tx.emit_runner_event(EventKind::RunnerQueued, &runner, QUOTA_REACHED);
     }
     tx.put_runner(runner);
 }
 
-/// Adds the start that has ended to the runner's history. The entry names the start's exit, and the host that keeps its output.
-fn with_last_start(mut runner: RunnerRecord) -> RunnerRecord {
+/// Adds the start that has just ended to the runner's history (`earlier`). The history entry says how that start ended, and on
+/// which host it ran, because its output stays there.
+fn add_last_start_to_history(mut runner: RunnerRecord) -> RunnerRecord {
     let Some((epoch, host)) = runner.epoch.zip(runner.host) else { return runner };
     let mut exit = runner.exit.as_deref().cloned().unwrap_or_default();
     exit.leftovers.clear();
-    // A host may add details to the reason: `program_missing: claude: …`.
+    // The runner's reason can be the exit's reason followed by details, as in `program_missing: claude: …`. Keep the longer text.
     if runner.reason.starts_with(&exit.reason) {
         exit.reason.clone_from(&runner.reason);
     }
@@ -189,8 +209,8 @@ fn with_last_start(mut runner: RunnerRecord) -> RunnerRecord {
     runner
 }
 
-/// The runner as pending, with all data from its placement and start cleared.
-pub(crate) fn unplaced(runner: RunnerRecord) -> RunnerRecord {
+/// Returns the runner in the pending state, with all data about its placement and its last start cleared.
+pub(crate) fn reset_to_pending(runner: RunnerRecord) -> RunnerRecord {
     RunnerRecord {
         state: RunnerState::Pending,
         lost: None,
@@ -199,10 +219,14 @@ pub(crate) fn unplaced(runner: RunnerRecord) -> RunnerRecord {
         epoch: None,
         host: None,
         on_disconnect: OnDisconnect::Keep,
+        // How long the runner is allowed to run on after its host has lost contact with the leader.
         hold_ms: 0,
+        // The sequence number of the host's latest report about the runner.
         rev: 0,
         pid: 0,
-        fence: Fence::Unknown,
+        // This field is the mechanism with which the host kills all of the runner's processes. It is unrelated to the leader's
+        // fence.
+        fence: KillMechanism::Unknown,
         exit: None,
         reason: String::new(),
         started_at: None,
@@ -215,13 +239,13 @@ pub(crate) fn unplaced(runner: RunnerRecord) -> RunnerRecord {
 
 /// Whether one more runner of the project can be admitted.
 pub(crate) fn has_quota_place(tx: &Tx<'_>, project: &ProjectName) -> bool {
-    quota_places(tx, project) > 0
+    free_quota_places(tx, project) > 0
 }
 
 /// How many more runners of the project can be admitted.
-pub(crate) fn quota_places(tx: &Tx<'_>, project: &ProjectName) -> u32 {
+pub(crate) fn free_quota_places(tx: &Tx<'_>, project: &ProjectName) -> u32 {
     let max = tx.state().project(project).map_or(0, |project| project.max_runners);
-    max.saturating_sub(tx.state().admitted(project))
+    max.saturating_sub(tx.state().admitted_runner_count(project))
 }
 
 /// Gives the project's free quota places to its waiting runners, in queue order.
@@ -232,52 +256,56 @@ pub(crate) fn admit_waiting(tx: &mut Tx<'_>, project: &ProjectName) {
     }
 }
 
-/// Marks a placed runner as lost (rule P15); an existing mark stays.
-pub(crate) fn mark_lost(tx: &mut Tx<'_>, runner: RunnerRecord, lost: Lost) {
+/// Marks a placed runner as lost (rule P15). Does nothing if the runner is already lost.
+pub(crate) fn mark_lost(tx: &mut Tx<'_>, runner: RunnerRecord, lost: LostReason) {
     if runner.state.is_placed() && runner.lost.is_none() {
-        tx.runner_event(EventKind::RunnerLost, &runner, lost.as_str());
+        tx.emit_runner_event(EventKind::RunnerLost, &runner, lost.as_str());
         tx.put_runner(RunnerRecord { lost: Some(lost), ..runner });
     }
 }
 
-/// Clears the lost mark.
+/// Records that a lost runner is no longer lost.
 pub(crate) fn clear_lost(tx: &mut Tx<'_>, runner: RunnerRecord) {
     if runner.lost.is_some() {
-        tx.runner_event(EventKind::RunnerRecovered, &runner, "");
+        tx.emit_runner_event(EventKind::RunnerRecovered, &runner, "");
         tx.put_runner(RunnerRecord { lost: None, ..runner });
     }
 }
 
-/// What is to follow when a runner has stopped as asked.
+/// What happens to a runner that was asked to stop, once it has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AfterStop {
     /// It stays ended.
     End,
-    /// It restarts, whatever ended it.
+    /// It restarts, no matter why it ended.
     Restart,
-    /// It continues elsewhere, unless it ended on its own.
+    /// It continues on another host, unless its program exited by itself before the stop took effect.
     Move,
 }
 
 /// Records a request to stop a placed runner.
 pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, after: AfterStop) {
     let want = match runner.want {
-        Want::Stop { force: forced } => Want::Stop { force: forced || force },
+        Want::Stop { force: already_forced } => Want::Stop { force: already_forced || force },
         Want::Run => Want::Stop { force },
     };
     let wants_restart = after != AfterStop::End;
-    let marks = Marks { moves: after == AfterStop::Move && tx.state().is_at(VERSION_6), ..runner.marks };
+    let marks = Marks {
+        moves: after == AfterStop::Move && tx.state().is_version_at_least(VERSION_6),
+        ..runner.marks
+    };
     if want == runner.want && wants_restart == runner.restart_wanted && marks == runner.marks {
         return;
     }
     let reason = match (after, force) {
         (AfterStop::Move, _) if marks.parked.is_some() => "park",
         (AfterStop::Restart | AfterStop::Move, _) => "restart",
+        // `overdue` says that the runner has exceeded its `--max-runtime`.
         (AfterStop::End, false) if marks.overdue => MAX_RUNTIME,
         (AfterStop::End, true) => "kill --force",
         (AfterStop::End, false) => "kill",
     };
-    tx.runner_event(EventKind::RunnerStopRequested, &runner, reason);
+    tx.emit_runner_event(EventKind::RunnerStopRequested, &runner, reason);
     let stop_request_id = tx.request_id.or(runner.stop_request_id);
     tx.put_runner(RunnerRecord { want, restart_wanted: wants_restart, stop_request_id, marks, ..runner });
 }

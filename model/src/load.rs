@@ -1,6 +1,8 @@
-//! The load that runners put on a host: the sums of what they reserve, and the groups that they belong to or forbid. The scheduler and the
-//! placement checks read it. A group is a named set of runners that are placed with regard to each other. Here a group is
-//! represented by its key, a hash of its name.
+//! The load that runners (the programs that the cluster runs) put on a host: the sums of what they reserve, and the groups that
+//! they belong to or forbid. The scheduler and the placement checks read the load.
+//!
+//! A *group* is a named set of runners. A runner *forbids* a group if it must not share a host with that group's members. Here a
+//! group is represented by its *key*, a hash of its name.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,67 +10,68 @@ use std::sync::Arc;
 use crate::constraints::{Amounts, Condition, Constraints, Group, NO_AMOUNTS, adjust_amounts};
 use crate::fit::Need;
 
-/// The load of one host. It is cheap to clone, because the scheduler clones it for every host.
+/// The load of one host. Cloning must be cheap, because the scheduler clones it for every host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostLoad {
     pub runners: u32,
-    /// The host's capacity for runners is counted in slots. This many are reserved.
+    /// How many slots are reserved. A host's capacity for runners is counted in slots.
     pub slots: u32,
     /// In thousandths of a CPU.
     pub cpu_milli: u64,
     pub memory_bytes: u64,
-    /// The countable resources and groups, or `None` if there are none.
-    named: Option<Arc<ResourcesAndGroups>>,
-    /// A Bloom filter of group keys. Most lookups are for an absent group, and end here without a cache miss.
-    filter: [u64; 8],
-    /// Group keys that [`Self::take`] has added. They are kept outside `named`, so that a clone need not copy `named` to add its first
-    /// runners.
-    recent: Vec<u64>,
+    /// The reserved countable resources, such as GPUs, and the counts of groups; `None` if both are empty.
+    resources_and_groups: Option<Arc<ResourcesAndGroups>>,
+    /// A Bloom filter of group keys. Most lookups are for an absent group, and the filter answers those without a cache miss.
+    bloom_filter: [u64; 8],
+    /// Group keys that [`Self::add_runner`] has added, and that `resources_and_groups` does not count. A clone shares
+    /// `resources_and_groups` with the original, and would have to copy it to add a key. Putting the key here avoids that copy.
+    recent_keys: Vec<u64>,
 }
 
-/// Once `recent` has this many keys, further ones go to `named`.
-const RECENT_MAX: usize = 32;
+/// Once `recent_keys` has this many keys, further ones go to `resources_and_groups`.
+const RECENT_KEYS_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct ResourcesAndGroups {
     resources: Amounts,
-    /// Runner counts, sorted by key. A group's key counts its members; the bitwise complement of that key counts the runners that forbid
-    /// the group.
+    /// Pairs of a key and a number of runners, sorted by key. The number of a group's members is stored under the group's key.
+    /// The number of runners that forbid the group is stored under the bitwise complement of that key.
     groups: Vec<(u64, u32)>,
 }
 
 impl HostLoad {
-    /// A copy with one more runner that has this need.
+    /// Returns a copy with one more runner. `need` is what that runner reserves, and its placement constraints.
     #[must_use]
-    pub fn with(&self, need: &Need<'_>) -> Self {
+    pub fn with_runner(&self, need: &Need<'_>) -> Self {
         let mut load = self.clone();
-        load.take(need);
+        load.add_runner(need);
         load
     }
 
-    /// Adds one runner with this need.
-    pub fn take(&mut self, need: &Need<'_>) {
+    /// Adds one runner to the load.
+    pub fn add_runner(&mut self, need: &Need<'_>) {
         self.runners = self.runners.saturating_add(1);
         self.slots = self.slots.saturating_add(need.slots);
         self.cpu_milli = self.cpu_milli.saturating_add(need.cpu_milli);
         self.memory_bytes = self.memory_bytes.saturating_add(need.memory_bytes);
-        if self.recent.len() >= RECENT_MAX || !need.constraints.resources.is_empty() {
+        if self.recent_keys.len() >= RECENT_KEYS_MAX || !need.constraints.resources.is_empty() {
             let adding = true;
-            return self.count_named(need.constraints, adding);
+            return self.update_resources_and_groups(need.constraints, adding);
         }
-        for key in keys(need.constraints) {
-            self.recent.push(key);
-            self.filter[filter_word(key)] |= filter_bits(key);
+        for key in group_keys(need.constraints) {
+            self.recent_keys.push(key);
+            self.bloom_filter[filter_word(key)] |= filter_bits(key);
         }
     }
 
-    /// Adds one runner's countable resources and groups to `named`, or subtracts them if `adding` is false.
-    pub(crate) fn count_named(&mut self, constraints: &Constraints, adding: bool) {
-        let mut keys = keys(constraints).peekable();
+    /// Adds one runner's countable resources and groups to `resources_and_groups`, or subtracts them if `adding` is false.
+    pub(crate) fn update_resources_and_groups(&mut self, constraints: &Constraints, adding: bool) {
+        let mut keys = group_keys(constraints).peekable();
         if keys.peek().is_none() && constraints.resources.is_empty() {
             return;
         }
-        let ResourcesAndGroups { resources, groups } = Arc::make_mut(self.named.get_or_insert_default());
+        let ResourcesAndGroups { resources, groups } =
+            Arc::make_mut(self.resources_and_groups.get_or_insert_default());
         adjust_amounts(resources, &constraints.resources, adding);
         for key in keys {
             match groups.binary_search_by_key(&key, |(key, _)| *key) {
@@ -80,51 +83,51 @@ impl HostLoad {
             }
         }
         if adding {
-            self::keys(constraints).for_each(|key| self.filter[filter_word(key)] |= filter_bits(key));
+            group_keys(constraints).for_each(|key| self.bloom_filter[filter_word(key)] |= filter_bits(key));
         } else {
             // A Bloom filter cannot forget a key, so it is rebuilt.
-            self.filter = [0; 8];
-            let remaining = groups.iter().map(|(key, _)| key).chain(&self.recent);
-            remaining.for_each(|key| self.filter[filter_word(*key)] |= filter_bits(*key));
+            self.bloom_filter = [0; 8];
+            let remaining = groups.iter().map(|(key, _)| key).chain(&self.recent_keys);
+            remaining.for_each(|key| self.bloom_filter[filter_word(*key)] |= filter_bits(*key));
         }
         if resources.is_empty() && groups.is_empty() {
-            self.named = None;
+            self.resources_and_groups = None;
         }
     }
 
     #[must_use]
     #[inline]
     pub fn resources(&self) -> &Amounts {
-        self.named.as_ref().map_or(&NO_AMOUNTS, |named| &named.resources)
+        self.resources_and_groups.as_ref().map_or(&NO_AMOUNTS, |counts| &counts.resources)
     }
 
     /// How many runners of the group are on the host.
     #[must_use]
     #[inline]
-    pub fn members(&self, group: &Group) -> u32 {
+    pub fn member_count(&self, group: &Group) -> u32 {
         self.count_for_key(group.key)
     }
 
     /// Whether a runner here forbids the group.
     #[must_use]
     #[inline]
-    pub fn forbids(&self, group: &Group) -> bool {
+    pub fn is_group_forbidden(&self, group: &Group) -> bool {
         self.count_for_key(!group.key) > 0
     }
 
     #[inline]
     fn count_for_key(&self, key: u64) -> u32 {
-        if self.filter[filter_word(key)] & filter_bits(key) != filter_bits(key) {
+        if self.bloom_filter[filter_word(key)] & filter_bits(key) != filter_bits(key) {
             return 0;
         }
-        let recent = self.recent.iter().map(|other| u32::from(*other == key)).sum::<u32>();
-        let groups = self.named.as_ref().map_or(&[][..], |named| &named.groups);
-        recent + groups.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |at| groups[at].1)
+        let recent_count = self.recent_keys.iter().map(|other| u32::from(*other == key)).sum::<u32>();
+        let groups = self.resources_and_groups.as_ref().map_or(&[][..], |counts| &counts.groups);
+        recent_count + groups.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |at| groups[at].1)
     }
 }
 
-/// The keys under which a runner is counted: that of its own group, and the complement of the key of each group that it forbids.
-fn keys(constraints: &Constraints) -> impl Iterator<Item = u64> {
+/// The keys under which a runner is counted: the key of its own group, and the complemented key of each group that it forbids.
+fn group_keys(constraints: &Constraints) -> impl Iterator<Item = u64> {
     let forbidden = constraints.forbid.iter().filter_map(Condition::group).map(|group| !group.key);
     constraints.group.iter().map(|group| group.key).chain(forbidden)
 }

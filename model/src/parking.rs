@@ -1,33 +1,41 @@
-//! A session is *parked* when it has to release its host: a runner of higher priority preempts it, memory runs short, or its budget is
-//! spent. Its runner is then pending until that reason is gone. The scheduler and several commands use these rules.
+//! The rules for parking sessions, which the scheduler and several commands use.
 //!
-//! The program is stopped in an orderly way, so its host saves the conversation and files. A *turn* is one message and the agent's work on
-//! it. An interrupted turn continues at the next start.
+//! A *session* is one conversation of a coding agent, and its *runner* is the command that the cluster runs for it on a host. A
+//! session is *parked* when it has to release its host: a runner of higher priority preempts it, memory runs short, or its budget
+//! is spent. The session's runner then waits in the queue, in the state `pending`, until it can be placed on a host again.
+//!
+//! The coding agent is stopped in an orderly way, so that the host can save the conversation and files. A *turn* is one message
+//! and the coding agent's work on it. An interrupted turn continues when the runner starts again.
+//!
+//! A *budget* limits the spending on language models. In a runner's record, `marks.parked` holds the [`Parked`] mark, and
+//! `earlier` lists the runner's earlier starts, the newest last.
 
 use serde::Serialize;
 
 use crate::event::EventKind;
 use crate::id::RunnerId;
-use crate::lifecycle::{AfterStop, End, ask_to_stop};
+use crate::lifecycle::{AfterStop, EpochEnd, ask_to_stop};
 use crate::runner::{Marks, RunnerRecord, RunnerState, Want};
-use crate::session::of_runner;
-use crate::spending::{Cost, blocking_budget, meter};
+use crate::session::session_of_runner;
+use crate::spending::{Cost, blocking_budget, find_meter};
 use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Reason of an end that the cluster asked for to park a session.
+/// The exit reason of a runner that the cluster stopped in order to park its session.
 pub(crate) const PARKED: &str = "parked";
-/// Reason of an end that a host chose because it ran short of memory.
+/// The exit reason of a runner that was stopped because its host ran short of memory.
 pub(crate) const MEMORY_PRESSURE: &str = "memory_pressure";
-/// Reason of an end by the kernel's OOM killer.
+/// The exit reason of a runner that the kernel's OOM killer ended.
 const OOM: &str = "oom";
-/// A session is resumed after at most this many consecutive OOM kills. Beyond that it evidently needs more memory than it can get.
+/// A session is resumed after at most this many consecutive OOM kills. Beyond that it evidently needs more memory than it can
+/// get.
 const OOM_KILLS_MAX: usize = 3;
 
-/// A session counts as idle once this much time has passed since its last turn or input. Typed input shows as a new turn within this time.
+/// A session counts as idle only once this much time has passed since its last turn or input. The delay gives a message that was
+/// just typed the time to start a turn.
 pub const QUIET_MS: u64 = 3000;
-/// A session that has returned from parking keeps its host this long, so that people get to use it.
+/// A session that has returned from parking is protected from preemption for this long, so that people get to use it.
 pub const PROTECTED_MS: u64 = 5 * 60_000;
 
 /// Why a session is parked.
@@ -39,7 +47,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// As written in the `reason` of a runner.
+    /// The name of the reason, as it is shown to users.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -50,41 +58,48 @@ impl Reason {
     }
 }
 
-/// Set on a runner from the stop request until its next placement.
+/// Marks a runner as parked, from the request to stop it until it is placed on a host again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Parked {
     pub reason: Reason,
-    /// The runner for which it was preempted.
+    /// The other runner for which this one had to make room, if it was preempted.
     pub room_for: Option<RunnerId>,
-    /// The cost of the model request that its budgets must cover before it is placed again.
+    /// The cost of the session's next request to a language model. The runner is not placed again until its budgets cover this
+    /// cost.
     pub request: Cost,
 }
 
-/// When a placed runner may be parked to free its host for another.
+/// Says how soon, and for whom, the scheduler is allowed to park a runner in order to free its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Victim {
-    /// It may be parked now for any runner, because its model request of this cost waits for a budget anyway.
+pub enum Preemptibility {
+    /// The runner can be parked now for any other runner, because it is waiting for a budget anyway. The value is the cost of the
+    /// model request that the budget does not cover.
     Blocked(Cost),
-    /// It may be parked now for a runner of higher priority.
+    /// The runner can be parked now for a runner of higher priority.
     Idle,
-    /// It may be parked for a runner of higher priority once its turn has ended.
+    /// Once its turn has ended, the runner can be parked for a runner of higher priority.
     Busy,
 }
 
-impl Victim {
-    /// Returns `None` for a runner that cannot be preempted, such as a plain command, a session that someone is attached to, or a task.
-    /// A task is a session that ends after one turn anyway.
+impl Preemptibility {
+    /// Classifies `runner`. Returns `None` if it cannot be preempted, for example because it has no session, someone is attached
+    /// to its terminal, or its session is a task. A task is a session that ends after one turn anyway.
     #[must_use]
     pub fn of(state: &State, runner: &RunnerRecord, now: Millis) -> Option<Self> {
         let is_running = runner.state == RunnerState::Running && runner.want == Want::Run;
-        let session = of_runner(state, runner).filter(|session| is_running && !session.summary.attached)?;
+        let session =
+            session_of_runner(state, runner).filter(|session| is_running && !session.summary.attached)?;
         let activity = session.shown_state(state);
-        // The cost of the model request that a budget had too little left for, if any. A meter records what one start has spent.
-        let refused = meter(state, session.id, runner.epoch?).and_then(|meter| meter.refused);
+        // An epoch is one start of a runner, and its meter records what that start has spent. `refused` is the cost of a model
+        // request that the host has held back for lack of budget.
+        let refused_cost = find_meter(state, session.id, runner.epoch?).and_then(|meter| meter.refused);
         let is_blocked = |request: &Cost| blocking_budget(state, runner, *request).is_some();
-        if let Some(request) = refused.filter(|_| activity == "parked").filter(is_blocked) {
+        // The activity is "parked" in two cases: the parked runner waits in the queue, or the runner's host holds back a request.
+        // This runner is still running, so only the second case is possible.
+        if let Some(request) = refused_cost.filter(|_| activity == "parked").filter(is_blocked) {
             return Some(Self::Blocked(request));
         }
+        // See `PROTECTED_MS`. `retry.last` is the runner's previous start, and `retry.placed_at` is when it got its current host.
         let is_protected = runner.retry.as_ref().is_some_and(|retry| {
             retry.last.as_ref().is_some_and(|last| last.exit.reason == PARKED)
                 && now.since(retry.placed_at) < PROTECTED_MS
@@ -95,13 +110,15 @@ impl Victim {
         }
         match activity {
             "idle" | "failed" if now.since(session.active_at) >= QUIET_MS => Some(Self::Idle),
-            // "running" means that the program does not report its activity, and "lost" that the cluster cannot tell whether it runs.
+            // "running" means that the coding agent does not report its activity. "lost" means that nobody knows whether it still
+            // runs.
             "running" | "lost" => None,
             _ => Some(Self::Busy),
         }
     }
 
-    /// Whether a runner with `priority` may preempt `runner`, now or after its turn.
+    /// Whether a runner with `priority` is allowed to preempt `runner`, which `self` describes, either now or after the current
+    /// turn.
     #[must_use]
     pub fn yields_to(self, runner: &RunnerRecord, priority: i32) -> bool {
         matches!(self, Self::Blocked(_)) || runner.spec.priority < priority
@@ -116,7 +133,7 @@ pub fn waits_for_budget(state: &State, runner: &RunnerRecord) -> bool {
 
 /// Human-readable reason why a runner is parked or being parked. It begins with the name of its [`Reason`].
 #[must_use]
-pub fn why(state: &State, runner: &RunnerRecord) -> Option<String> {
+pub fn describe_reason(state: &State, runner: &RunnerRecord) -> Option<String> {
     let parked = runner.marks.parked.filter(|_| runner.is_live())?;
     Some(match parked.reason {
         Reason::Preempted => match parked.room_for.and_then(|id| state.runner(id)) {
@@ -129,43 +146,47 @@ pub fn why(state: &State, runner: &RunnerRecord) -> Option<String> {
         }
         Reason::Budget => match blocking_budget(state, runner, parked.request) {
             Some(budget) => format!("budget: {budget} does not cover the next request"),
-            None => "budget: it has room again, and waits for a host".into(),
+            // The budget is sufficient again, so the runner now waits only for a host.
+            None => "budget: covers the next request again; waiting for a host".into(),
         },
     })
 }
 
-/// Whether the previous start was ended for lack of memory.
+/// Whether the runner's previous start was ended for lack of memory.
 #[must_use]
 pub fn follows_lack_of_memory(runner: &RunnerRecord) -> bool {
     runner.earlier.last().is_some_and(|start| [MEMORY_PRESSURE, OOM].contains(&start.exit.reason.as_str()))
 }
 
-/// Marks a running session as parked, and asks its host to stop it.
+/// Marks a running session as parked, and asks its host to stop it. `AfterStop::Move` puts the stopped runner back in the queue.
 pub(crate) fn park(tx: &mut Tx<'_>, runner: RunnerRecord, parked: Parked) {
     let marks = Marks { parked: Some(parked), ..runner.marks };
     let force = false;
     ask_to_stop(tx, RunnerRecord { marks, ..runner }, force, AfterStop::Move);
 }
 
-/// Whether this end parks the runner for memory. A plain command has no state to resume from.
-pub(crate) fn is_for_memory(runner: &RunnerRecord, end: &End) -> bool {
+/// Whether a runner that ends with `end` is parked for lack of memory. A session whose `agent` is "command" runs a plain command
+/// instead of a coding agent. Such a session is not parked, because it has no conversation to resume.
+pub(crate) fn is_parked_for_memory(runner: &RunnerRecord, end: &EpochEnd) -> bool {
     let oom_kills = runner.earlier.iter().rev().take_while(|start| start.exit.reason == OOM).count();
     runner.spec.session.as_ref().is_some_and(|session| session.agent != "command")
         && (end.reason == MEMORY_PRESSURE || (end.reason == OOM && oom_kills < OOM_KILLS_MAX))
 }
 
-/// The parking mark that a runner gets if it is queued again after this end.
-pub(crate) fn mark_after(runner: &RunnerRecord, end: &End) -> Option<Parked> {
+/// The [`Parked`] mark, if any, that a runner gets if it ends with `end` and is queued again.
+pub(crate) fn parked_mark_after(runner: &RunnerRecord, end: &EpochEnd) -> Option<Parked> {
     let for_memory = Parked { reason: Reason::Memory, room_for: None, request: Cost::default() };
-    runner.marks.parked.or_else(|| is_for_memory(runner, end).then_some(for_memory))
+    runner.marks.parked.or_else(|| is_parked_for_memory(runner, end).then_some(for_memory))
 }
 
-/// Emits the events of a runner that has just become pending, if it is parked.
+/// Emits the parking events for a runner that has just become pending. Does nothing if the runner is not parked.
 pub(crate) fn emit_parked_events(tx: &mut Tx<'_>, runner: &RunnerRecord) {
-    let Some(why) = why(tx.state(), runner) else { return };
-    tx.runner_event(EventKind::RunnerParked, runner, &why);
-    let session = of_runner(tx.state(), runner).filter(|session| session.summary.activity != "parked");
+    let Some(description) = describe_reason(tx.state(), runner) else { return };
+    tx.emit_runner_event(EventKind::RunnerParked, runner, &description);
+    // If the host has already reported the activity "parked", that report has emitted the session's event.
+    let session =
+        session_of_runner(tx.state(), runner).filter(|session| session.summary.activity != "parked");
     if let Some(session) = session.cloned() {
-        tx.session_event(EventKind::SessionParked, &session);
+        tx.emit_session_event(EventKind::SessionParked, &session);
     }
 }

@@ -1,4 +1,6 @@
-//! A project as the replicated state stores it. A project gives its runners a default directory and command, and limits them by quotas.
+//! A project as the replicated state stores it. A project is a named group of *runners*, the commands that the cluster runs on
+//! its hosts. It gives them a default directory and a default command, and limits them with quotas. A *session* is one
+//! conversation of a coding agent, which runs in a runner.
 
 use serde::Serialize;
 
@@ -9,7 +11,8 @@ use crate::time::Millis;
 /// The default for [`ProjectRecord::max_runners`].
 pub const MAX_RUNNERS_DEFAULT: u32 = 5;
 
-/// The largest `max_runners`. More must be a typo, since the largest intended cluster holds ten thousand sessions.
+/// The largest allowed `max_runners`. It is ten times the 10,000 sessions that a cluster is designed for, so a higher value is
+/// almost certainly a typo.
 pub const MAX_RUNNERS_LIMIT: u32 = 100_000;
 
 /// The largest [`ProjectRecord::weight`].
@@ -19,37 +22,42 @@ pub const WEIGHT_MAX: u32 = 1000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ProjectRecord {
     pub name: ProjectName,
-    /// Directory on the hosts where its runners start, unless a launch says another.
+    /// The directory on the hosts in which the project's runners start, unless the user names another directory.
     pub path: String,
     /// The default command. If it is empty, the host's `$SHELL` runs.
     pub command: Vec<String>,
-    /// Quota: this many runners are admitted at a time; the others wait.
+    /// Quota: the maximum number of runners that run at the same time. Further runners wait.
     pub max_runners: u32,
     pub created_at: Millis,
     /// How many runner names of the form `<project>-<n>` have been generated.
     pub names_given: u64,
-    /// Which coding agent the project's sessions run, as the name of the adapter that drives it. If empty, it is inferred from the command.
+    /// The name of the coding agent (Claude Code, Codex, ...) that the project's sessions run. If it is empty, the coding agent
+    /// is inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
     /// The project's share of a fully used cluster, relative to other projects. 0 counts as 1.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub weight: u32,
-    /// When one of the project's runners was last placed on a host, to the minute. 0 before cluster version 6.
+    /// When one of the project's runners was last assigned to a host, rounded down to the minute. The scheduler uses it to tell
+    /// how long the project has been waiting for its turn. The field stays 0 until the cluster version (the set of features in
+    /// force) is raised to 6.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub served_at: Millis,
-    /// Quota: the CPU of all placed runners together, in thousandths of a core; 0 = no limit.
+    /// Quota: the total CPU of the project's runners that are assigned to hosts, in thousandths of a core. 0 means no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_cpu_milli: u64,
-    /// Quota: the memory of all placed runners together; 0 = no limit.
+    /// Quota: the total memory of the project's runners that are assigned to hosts. 0 means no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_memory_bytes: u64,
-    /// The default time zone of its budgets and schedules; empty = none.
+    /// The default time zone for the project's spending budgets and scheduled launches. It is empty if none is set.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_zone: String,
-    /// The content of the project's `.stratavore.yaml`, as of the last launch in its directory.
+    /// The content of the project's settings file `.stratavore.yaml`, as it was when a runner was last launched in the project's
+    /// directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
-    /// The minimum isolation of the project's runners: whether they must run under a separate Unix account for each person.
+    /// The minimum isolation of the project's runners. It says whether runners that belong to different people must run under
+    /// different Unix accounts.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub isolation: Isolation,
 }

@@ -1,8 +1,9 @@
-//! Read-only queries of the state: finding runners and hosts by what a person typed, filtering runners, and checking a caller's key. It
-//! also computes a host's desired set, the list of runners that the host must run or stop.
+//! Read-only queries of the replicated state: finding runners and hosts by what a person typed, filtering runners, and checking a
+//! caller's public key. This module also computes a host's *desired set*, the list of runners that the host must run or stop.
 //!
-//! An epoch is one start of a runner. A fence is the leader's declaration that runners on a silent host are dead, so that they may start
-//! elsewhere; it is said to cover those runners.
+//! A *runner* is one command that the cluster runs, and it is *live* until it has ended. An *epoch* is one start of a runner. A
+//! *session* is a conversation with a coding agent, which runs in a runner. A *fence* is the Raft leader's declaration that
+//! certain runners on an unresponsive host are dead, so that they can start elsewhere. The fence *covers* those runners.
 
 use std::collections::BTreeSet;
 
@@ -11,24 +12,25 @@ use crate::host::{HostRecord, HostState};
 use crate::id::{Epoch, HostId, ID_ALPHABET, ProjectName, RunnerId};
 use crate::identity::{Actor, SpkiHash};
 pub use crate::lease::{
-    Coverable, GrantTerms, any_finite_hold, coverable, earlier_boots, effective_policy, grant_terms, hold_ms,
-    reboot_waiting, waiting_for_boot,
+    Coverable, GrantTerms, coverable_runners, earlier_boot_epochs, effective_hold_ms, effective_policy,
+    grant_terms, runners_of_boot, runners_of_earlier_boots, would_any_runner_stop,
 };
 use crate::limits::truncate_text;
-use crate::reply::{Code, Covered, Rejected, name_and_id};
+use crate::reply::{Code, CoveredEpoch, Rejected, name_and_id};
 use crate::role::{Roles, UserRole};
-use crate::runner::{Lost, RunnerRecord, ShownState, Want};
+use crate::runner::{LostReason, RunnerRecord, ShownState, Want};
 use crate::state::State;
 use crate::time::Millis;
 
 /// The most candidates that an error message lists.
 const CANDIDATES_SHOWN: usize = 5;
 
-/// The shortest prefix of a session id that is accepted in place of a runner. With a shorter one, a typo could match by accident.
+/// The minimum length of a session id prefix by which a user can select the session's runner. With a shorter prefix, a typo could
+/// match a session by accident.
 const SESSION_PREFIX_MIN: usize = 8;
 
-/// Finds the runner that `text` means. It tries, in this order: a runner id, the name of a live runner, the name of an ended runner (the
-/// newest wins), a prefix that only one runner id has, and the id of a session.
+/// Finds the runner that `text` refers to. It tries, in this order: a runner id, the name of a live runner, the name of an ended
+/// runner (the newest wins), a prefix that only one runner id has, and the id of a session or a prefix of that id.
 ///
 /// # Errors
 /// `runner_not_found`, or `runner_ambiguous` with the candidates.
@@ -43,26 +45,26 @@ pub fn resolve_runner<'a>(state: &'a State, text: &str) -> Result<&'a RunnerReco
         }
     }
     // `stratavore sessions` shows session ids, so accept those too.
-    let of_session = || state.runner(crate::session::resolve(state, text).ok()?.runner?);
-    by_prefix(state, text).or_else(|unknown| {
-        of_session()
-            .filter(|_| unknown.code == Code::RunnerNotFound && text.len() >= SESSION_PREFIX_MIN)
-            .ok_or(unknown)
+    let runner_of_session = || state.runner(crate::session::resolve(state, text).ok()?.runner?);
+    find_by_id_prefix(state, text).or_else(|rejection| {
+        runner_of_session()
+            .filter(|_| rejection.code == Code::RunnerNotFound && text.len() >= SESSION_PREFIX_MIN)
+            .ok_or(rejection)
     })
 }
 
-fn by_prefix<'a>(state: &'a State, prefix: &str) -> Result<&'a RunnerRecord, Rejected> {
-    let found = || {
-        let first = first_with_prefix(prefix)?;
+fn find_by_id_prefix<'a>(state: &'a State, prefix: &str) -> Result<&'a RunnerRecord, Rejected> {
+    let find_candidates = || {
+        let first = smallest_id_with_prefix(prefix)?;
         let runners = state.runners_from(first);
-        let found: Vec<_> = runners
+        let candidates: Vec<_> = runners
             .take_while(|runner| runner.id.as_str().starts_with(prefix))
             .take(CANDIDATES_SHOWN + 1)
             .collect();
-        Some(found)
+        Some(candidates)
     };
-    match found().unwrap_or_default().as_slice() {
-        [] => Err(no_runner(state, prefix)),
+    match find_candidates().unwrap_or_default().as_slice() {
+        [] => Err(runner_not_found(state, prefix)),
         [runner] => Ok(runner),
         several => {
             let names: Vec<_> =
@@ -73,23 +75,24 @@ fn by_prefix<'a>(state: &'a State, prefix: &str) -> Result<&'a RunnerRecord, Rej
                 format!("{prefix:?} could be {}{more}", names.join(", ")),
                 "give more characters of the id",
             )
-            .field("runner"))
+            .with_field("runner"))
         }
     }
 }
 
-/// The error for an unknown runner. It has a special hint if `text` names a project, because people who started a runner with
-/// `stratavore web` often type `logs web`.
-fn no_runner(state: &State, text: &str) -> Rejected {
+/// Builds the error for an unknown runner. The error has a special hint if `text` names a project. People start a runner in the
+/// project `web` with the shorthand `stratavore web`, and then often type `stratavore logs web`, although `logs` expects a
+/// runner.
+fn runner_not_found(state: &State, text: &str) -> Rejected {
     let mut message = format!("there is no runner {:?}", truncate_text(text));
-    let mut next = "list them with `stratavore runners --all`".to_owned();
+    let mut next_step = "list them with `stratavore runners --all`".to_owned();
     if let Some(project) = text.parse().ok().filter(|name| state.project(name).is_some()) {
         let mut runners: Vec<_> = state.runners().filter(|runner| runner.project == project).collect();
         runners.sort_by_cached_key(|runner| std::cmp::Reverse((runner.is_live(), runner.created_at)));
         let names: Vec<_> =
             runners.iter().take(CANDIDATES_SHOWN).map(|runner| runner.name.as_str()).collect();
         message.push_str("; that is a project");
-        next = match names.len() {
+        next_step = match names.len() {
             0 => format!("it has no runners; `stratavore launch {project}` starts one"),
             _ => format!(
                 "name one of its runners: {} (`stratavore runners {project} --all`)",
@@ -97,11 +100,11 @@ fn no_runner(state: &State, text: &str) -> Rejected {
             ),
         };
     }
-    Rejected::new(Code::RunnerNotFound, message, next).field("runner")
+    Rejected::new(Code::RunnerNotFound, message, next_step).with_field("runner")
 }
 
-/// The smallest id with this prefix.
-fn first_with_prefix(prefix: &str) -> Option<RunnerId> {
+/// The smallest possible runner id with this prefix, whether or not a runner has that id.
+fn smallest_id_with_prefix(prefix: &str) -> Option<RunnerId> {
     if prefix.is_empty() || prefix.len() > RunnerId::LENGTH {
         return None;
     }
@@ -110,21 +113,22 @@ fn first_with_prefix(prefix: &str) -> Option<RunnerId> {
     padded.parse().ok()
 }
 
-/// The host that `text` means: the name of one that is not removed, or an id.
+/// Finds the host that `text` refers to, by name or by id. A removed host cannot be found by name.
 ///
 /// # Errors
-/// `host_not_found`; `host_removed` for the id of a removed one.
+/// `host_not_found`, or `host_removed` if `text` is the id of a removed host.
 pub fn resolve_host<'a>(state: &'a State, text: &str) -> Result<&'a HostRecord, Rejected> {
     let by_name = text.parse().ok().and_then(|name| state.host_named(&name));
     let host = by_name.or_else(|| text.parse().ok().and_then(|id| state.host(id)));
     match host {
         None => {
             let message = format!("there is no host {:?}", truncate_text(text));
-            Err(Rejected::new(Code::HostNotFound, message, "list them with `stratavore hosts`").field("host"))
+            Err(Rejected::new(Code::HostNotFound, message, "list them with `stratavore hosts`")
+                .with_field("host"))
         }
         Some(host) if host.state == HostState::Removed => {
             let message = format!("host {} was removed", name_and_id(&host.name, host.id));
-            Err(Rejected::new(Code::HostRemoved, message, "choose another host").field("host"))
+            Err(Rejected::new(Code::HostRemoved, message, "choose another host").with_field("host"))
         }
         Some(host) => Ok(host),
     }
@@ -132,14 +136,14 @@ pub fn resolve_host<'a>(state: &'a State, text: &str) -> Result<&'a HostRecord, 
 
 /// What a host must do with one epoch of a runner.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DesiredWant {
+pub enum RequiredHostAction {
     Run,
-    /// `reason` is to be recorded as the exit's reason.
+    /// Stop the runner, and record `reason` as the reason for its exit.
     Stop {
         force: bool,
         reason: String,
     },
-    /// None of its processes may remain.
+    /// Make sure that no process of this epoch is left.
     Gone,
 }
 
@@ -148,40 +152,45 @@ pub enum DesiredWant {
 pub struct DesiredRunner {
     pub runner: RunnerId,
     pub epoch: Epoch,
-    pub want: DesiredWant,
+    pub want: RequiredHostAction,
 }
 
-/// A host's desired set, as of the applied index at which the state was read (rules P14, P16 in docs/protocol.md). An unknown or removed
-/// host must run nothing.
+/// Returns a host's desired set according to `state` (rules P14, P16 in docs/protocol.md). The set is empty for an unknown or
+/// removed host, which must run nothing.
 #[must_use]
-pub fn desired(state: &State, host: HostId) -> Vec<DesiredRunner> {
+pub fn desired_set(state: &State, host: HostId) -> Vec<DesiredRunner> {
     if state.host(host).is_none_or(|host| host.state == HostState::Removed) {
         return Vec::new();
     }
     state.runners_on(host).filter_map(desired_entry).collect()
 }
 
-/// The runners that a fence has covered. The host must end them before it is admitted again (rule P3).
-pub fn covered(state: &State, host: HostId) -> impl Iterator<Item = Covered> + '_ {
+/// The runners on `host` that a fence has covered, each with its epoch. When the host reconnects, it must end these runners
+/// before the cluster accepts the connection (rule P3).
+pub fn covered_epochs(state: &State, host: HostId) -> impl Iterator<Item = CoveredEpoch> + '_ {
     let covered = state.host(host).into_iter().flat_map(|host| &host.covered);
-    covered.map(|(runner, epoch)| Covered { runner: *runner, epoch: *epoch })
+    covered.map(|(runner, epoch)| CoveredEpoch { runner: *runner, epoch: *epoch })
 }
 
-/// A runner's current host and its entry in that host's desired set; none for a runner that occupies no host.
+/// Returns a runner's current host, and the runner's entry in that host's desired set. Returns `None` if the runner is not on a
+/// host.
 #[must_use]
-pub fn desired_of(state: &State, runner: RunnerId) -> Option<(HostId, DesiredRunner)> {
+pub fn host_and_desired_entry(state: &State, runner: RunnerId) -> Option<(HostId, DesiredRunner)> {
     let runner = state.runner(runner)?;
-    Some((runner.occupies()?, desired_entry(runner)?))
+    Some((runner.occupied_host()?, desired_entry(runner)?))
 }
 
 fn desired_entry(runner: &RunnerRecord) -> Option<DesiredRunner> {
-    // A host that has rebooted, or was cloned, must not run an epoch of its earlier boot again (rules P2, P8).
-    let must_be_gone = runner.state.is_ended() || runner.lost == Some(Lost::HostRebooted);
+    // `HostRebooted` means that the host has reported a new boot id since this epoch started. The machine has either rebooted or
+    // been cloned. In both cases it must not run the epoch again (rules P2, P8).
+    // The callers leave out an ended runner once there is proof that its processes are gone (see `RunnerRecord::occupied_host`).
+    let must_be_gone = runner.state.is_ended() || runner.lost == Some(LostReason::HostRebooted);
     let want = match (must_be_gone, runner.want) {
-        (true, _) => DesiredWant::Gone,
-        (false, Want::Run) => DesiredWant::Run,
+        (true, _) => RequiredHostAction::Gone,
+        (false, Want::Run) => RequiredHostAction::Run,
         (false, Want::Stop { force }) => {
-            // A parked session is stopped to free its host, and resumes later. An overdue runner has exceeded `--max-runtime`.
+            // `restart_wanted` means that the runner starts again after this stop. `marks` says more about why it is stopped. A
+            // *parked* runner has to wait, for example for a budget or for memory. An *overdue* one has exceeded `--max-runtime`.
             let reason = if runner.restart_wanted && runner.marks.parked.is_some() {
                 crate::parking::PARKED
             } else if runner.restart_wanted {
@@ -191,24 +200,25 @@ fn desired_entry(runner: &RunnerRecord) -> Option<DesiredRunner> {
             } else {
                 "killed"
             };
-            DesiredWant::Stop { force, reason: reason.into() }
+            RequiredHostAction::Stop { force, reason: reason.into() }
         }
     };
     Some(DesiredRunner { runner: runner.id, epoch: runner.epoch?, want })
 }
 
-/// Selects runners. A runner must satisfy all fields.
+/// Selects the runners that satisfy all of these fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RunnerFilter {
-    /// Ids, unique id prefixes or names; empty selects any. A runner that is named here is selected even if it has ended.
+    /// Ids, unique id prefixes or names. An empty list selects any runner. A runner that is listed here is selected even if it
+    /// has ended.
     pub runners: Vec<String>,
     pub project: Option<ProjectName>,
-    /// Empty selects any state.
+    /// The runner states to select, as they are shown to users. An empty list selects any state.
     pub states: Vec<ShownState>,
     pub include_ended: bool,
 }
 
-/// A filter whose names have been looked up.
+/// A [`RunnerFilter`] whose runner names and id prefixes have been resolved to ids.
 #[derive(Debug, Clone)]
 pub struct ResolvedFilter {
     /// `None` selects any runner.
@@ -218,29 +228,30 @@ pub struct ResolvedFilter {
     include_ended: bool,
     /// If set, an ended runner is selected only if it ended after this time.
     ended_after: Option<Millis>,
-    /// Only runners of projects that these roles may view are selected.
+    /// A runner is selected only if these roles allow viewing its project.
     caller_roles: Roles,
 }
 
 impl RunnerFilter {
-    /// Looks the names up.
+    /// Resolves the runner names and id prefixes to ids, and checks that the project exists.
     ///
     /// # Errors
-    /// As [`resolve_runner`]; `project_not_found`.
+    /// The errors of [`resolve_runner`], or `project_not_found`.
     pub fn resolve(&self, state: &State) -> Result<ResolvedFilter, Rejected> {
         if let Some(project) = &self.project {
-            known_project(state, project)?;
+            require_project(state, project)?;
         }
         let ids = self.runners.iter().map(|text| resolve_runner(state, text).map(|runner| runner.id));
         let ids = ids.collect::<Result<BTreeSet<_>, _>>()?;
-        let names_ended_state =
+        let asks_for_ended_state =
             self.states.iter().any(|s| matches!(s, ShownState::Terminated | ShownState::Failed));
         Ok(ResolvedFilter {
-            include_ended: self.include_ended || names_ended_state || !ids.is_empty(),
+            include_ended: self.include_ended || asks_for_ended_state || !ids.is_empty(),
             ids: (!ids.is_empty()).then_some(ids),
             project: self.project.clone(),
             states: self.states.clone(),
             ended_after: None,
+            // All projects are visible until `restricted_to` sets the caller's real roles.
             caller_roles: crate::role::ADMIN.clone(),
         })
     }
@@ -263,41 +274,46 @@ impl ResolvedFilter {
     /// The same filter, restricted to a caller with these roles.
     ///
     /// # Errors
-    /// `not_allowed` when the filter names something that the caller may not see.
+    /// `not_allowed` when the filter names a runner or project that the caller is not allowed to see.
     pub fn restricted_to(self, state: &State, roles: &Roles) -> Result<Self, Rejected> {
-        let named =
+        let projects_of_named_runners =
             self.ids.iter().flatten().filter_map(|id| state.runner(*id)).map(|runner| &runner.project);
-        named.chain(&self.project).try_for_each(|project| roles.require(UserRole::Viewer, Some(project)))?;
+        projects_of_named_runners
+            .chain(&self.project)
+            .try_for_each(|project| roles.require(UserRole::Viewer, Some(project)))?;
         Ok(Self { caller_roles: roles.clone(), ..self })
     }
 
-    /// The same filter, without runners that had ended by `time`.
+    /// The same filter, but it excludes the runners whose end time is at or before `time`. `None` sets no such cutoff.
     #[must_use]
-    pub fn ended_after(&self, time: Option<Millis>) -> Self {
+    pub fn excluding_ended_until(&self, time: Option<Millis>) -> Self {
         Self { ended_after: time, ..self.clone() }
     }
 
     /// Returns one page of the selected runners, ordered by id: at most `limit` runners whose id is greater than `after`.
     #[must_use]
     pub fn page<'a>(&self, state: &'a State, after: Option<RunnerId>, limit: usize) -> Vec<&'a RunnerRecord> {
-        let later = |id: RunnerId| after.is_none_or(|after| id > after);
+        let is_after_cursor = |id: RunnerId| after.is_none_or(|after| id > after);
         if let Some(ids) = &self.ids {
-            let named = ids.iter().filter(|id| later(**id)).filter_map(|id| state.runner(*id));
+            let named = ids.iter().filter(|id| is_after_cursor(**id)).filter_map(|id| state.runner(*id));
             return named.filter(|runner| self.matches(runner)).take(limit).collect();
         }
         // Without `after`, begin at the smallest possible id.
         let first = after.unwrap_or_else(|| RunnerId::from_random([0; RunnerId::LENGTH]));
         if let (Some(project), false) = (&self.project, self.include_ended) {
-            let of_project = state.runners_of_from(project, first).filter(|runner| later(runner.id));
-            return of_project.filter(|runner| self.matches(runner)).take(limit).collect();
+            // The project's live runners whose id is `first` or greater.
+            let live_runners_starting_at_first = state.live_project_runners_from(project, first);
+            let project_runners = live_runners_starting_at_first.filter(|runner| is_after_cursor(runner.id));
+            return project_runners.filter(|runner| self.matches(runner)).take(limit).collect();
         }
-        let all = state.runners_from(first).filter(|runner| later(runner.id));
+        let all = state.runners_from(first).filter(|runner| is_after_cursor(runner.id));
         all.filter(|runner| self.matches(runner)).take(limit).collect()
     }
 }
 
-/// Whether the runner's command failed, was killed by a signal or ran out of time. Its state is still `terminated`, as scripts for the
-/// first release expect, but people look for it among the failed runners.
+/// Whether the runner's command exited with an error, was killed by a signal or ran out of time. Such a runner has the state
+/// `terminated`, because scripts written for Stratavore's first release expect that. A filter for `failed` selects it too,
+/// because that is where people look for it.
 #[must_use]
 pub fn ended_with_error(runner: &RunnerRecord) -> bool {
     let exit = runner.exit.as_ref().filter(|_| !runner.is_live());
@@ -309,15 +325,15 @@ pub fn ended_with_error(runner: &RunnerRecord) -> bool {
 ///
 /// # Errors
 /// `project_not_found`.
-pub fn known_project<'a>(
+pub fn require_project<'a>(
     state: &'a State,
     project: &ProjectName,
 ) -> Result<&'a crate::ProjectRecord, Rejected> {
     state.project(project).ok_or_else(|| {
         let message = format!("there is no project {project}");
-        let next =
+        let next_step =
             format!("create it with `stratavore new {project}`, or list them with `stratavore projects`");
-        Rejected::new(Code::ProjectNotFound, message, next).field("project")
+        Rejected::new(Code::ProjectNotFound, message, next_step).with_field("project")
     })
 }
 
@@ -325,20 +341,20 @@ pub fn known_project<'a>(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     Admitted,
-    /// The key has been revoked. The node closes the connection and gives that reason.
+    /// The key has been revoked. The node closes the connection, and tells the key's holder why.
     Removed,
-    /// Never registered, or for another identity.
+    /// The key is not registered, or is registered for another identity, or cannot be used yet.
     Unknown,
 }
 
-/// Checks a public key, given as its hash `spki`. Nodes call this in every TLS handshake, and for open connections after every
-/// change of the state.
+/// Checks whether a public key is registered for `identity`. `spki` is the hash of the key. Nodes call this in every TLS
+/// handshake, and again for each open connection whenever the replicated state changes.
 #[must_use]
-pub fn admission(state: &State, spki: &SpkiHash, identity: &Actor) -> Admission {
+pub fn check_admission(state: &State, spki: &SpkiHash, identity: &Actor) -> Admission {
     match state.key(spki) {
         Some(key) if key.identity != *identity => Admission::Unknown,
         Some(key) if key.removed => Admission::Removed,
-        // The key is reserved for the node that will restore a backup, and admits nobody until then.
+        // The key was registered in advance for a future node that will restore a backup. It is not accepted before the restore.
         Some(key) if is_reserved(state, key) => Admission::Unknown,
         Some(_) => Admission::Admitted,
         None => Admission::Unknown,
@@ -356,7 +372,7 @@ mod tests {
         let mut launch: Launch = lab.launch_command("web", 1);
         launch.ids = vec![id.parse().unwrap()];
         launch.name = Some(name.parse().unwrap());
-        lab.user(Command::Launch(launch)).unwrap();
+        lab.apply_as_admin(Command::Launch(launch)).unwrap();
         id.parse().unwrap()
     }
 
@@ -388,7 +404,7 @@ mod tests {
         lab.create_project("web", 9).unwrap();
         let first = launch_as(&mut lab, "abcdefgh00", "shell");
         lab.kill(&[first], false).unwrap();
-        lab.pass(1000);
+        lab.advance_clock(1000);
         let second = launch_as(&mut lab, "0000000000", "shell");
         assert_eq!(resolve_runner(&lab.state, "shell").unwrap().id, second);
         lab.kill(&[second], false).unwrap();
@@ -396,9 +412,9 @@ mod tests {
     }
 
     #[test]
-    fn filters_combine_and_page() {
+    fn filter_fields_combine_and_results_are_paged() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 9);
+        let host = lab.add_connected_host("a", 9);
         lab.create_project("web", 9).unwrap();
         lab.create_project("api", 9).unwrap();
         let web = lab.launch("web", 4);
@@ -416,7 +432,11 @@ mod tests {
         let states = vec![ShownState::Starting, ShownState::Terminated];
         assert_eq!(count(&lab, &RunnerFilter { project, states, ..any() }), 2);
         let named = RunnerFilter { runners: vec![web[1].to_string()], ..any() };
-        assert_eq!(count(&lab, &named), 1, "a named one shows though it has ended");
+        assert_eq!(
+            count(&lab, &named),
+            1,
+            "a runner that the filter lists is selected even though it has ended"
+        );
         let unknown = RunnerFilter { project: Some("nope".parse().unwrap()), ..any() };
         assert_eq!(unknown.resolve(&lab.state).unwrap_err().code, Code::ProjectNotFound);
 
@@ -432,27 +452,28 @@ mod tests {
     }
 
     #[test]
-    fn the_desired_set_reflects_kills_and_ends() {
+    fn the_desired_set_stops_killed_runners_and_omits_runners_that_the_host_reported_as_ended() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 9);
+        let host = lab.add_connected_host("a", 9);
         lab.create_project("web", 9).unwrap();
         let runners = lab.launch("web", 3);
         let epochs: Vec<_> = runners.iter().map(|id| lab.assign(*id, host).unwrap()).collect();
         lab.kill(&runners[1..2], false).unwrap();
-        let ended = lab.observed(runners[2], epochs[2], 1, RunnerState::Terminated);
+        let ended = lab.build_observation(runners[2], epochs[2], 1, RunnerState::Terminated);
         lab.report(host, vec![ended]).unwrap();
-        let wants: Vec<_> = runners.iter().map(|id| desired_of(&lab.state, *id).map(|d| d.1.want)).collect();
-        let stop = DesiredWant::Stop { force: false, reason: "killed".into() };
-        assert_eq!(wants, [Some(DesiredWant::Run), Some(stop), None]);
-        assert_eq!(desired(&lab.state, host).len(), 2);
-        let nobody = lab.fresh_host_id();
-        assert!(desired(&lab.state, nobody).is_empty());
+        let wants: Vec<_> =
+            runners.iter().map(|id| host_and_desired_entry(&lab.state, *id).map(|d| d.1.want)).collect();
+        let stop = RequiredHostAction::Stop { force: false, reason: "killed".into() };
+        assert_eq!(wants, [Some(RequiredHostAction::Run), Some(stop), None]);
+        assert_eq!(desired_set(&lab.state, host).len(), 2);
+        let unknown_host = lab.fresh_host_id();
+        assert!(desired_set(&lab.state, unknown_host).is_empty());
     }
 
     #[test]
     fn hosts_are_found_by_name_and_id_until_they_are_removed() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 9);
+        let host = lab.add_connected_host("a", 9);
         assert_eq!(resolve_host(&lab.state, "a").unwrap().id, host);
         assert_eq!(resolve_host(&lab.state, host.as_str()).unwrap().id, host);
         lab.remove_host("a").unwrap();

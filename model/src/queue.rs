@@ -1,7 +1,10 @@
-//! The order in which the pending runners of one project start. The scheduler iterates over them in this order.
+//! The order in which the pending runners of one project start. A *runner* is a command that the cluster runs, and it is
+//! *pending* while it waits to be started. The scheduler iterates over the pending runners in this order.
 //!
-//! A *batch* is the runners of one launch that must start together. A runner's field `queued` is its [`QueuePlace`]: the log index at which
-//! it became pending, and an ordinal within that log entry.
+//! One launch request can create several runners. If they must all start together, they form a *batch*.
+//!
+//! A runner's field `queued` is its [`QueuePlace`], which gives the order of arrival. It consists of the index of the Raft log
+//! entry that made the runner pending, and an ordinal that orders the runners of that entry.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::iter::Peekable;
@@ -13,39 +16,41 @@ use crate::project::ProjectRecord;
 use crate::reply::{Code, Rejected};
 use crate::runner::{QueuePlace, RunnerRecord, RunnerSpec, RunnerState};
 
-/// Priorities range from minus this value to this value.
+/// Priorities range from `-PRIORITY_MAX` to `PRIORITY_MAX`.
 pub const PRIORITY_MAX: i32 = 9;
 
-/// One level of priority counts as this much waiting time, so a runner of low priority is overtaken only for a limited time.
+/// Each step up in priority counts as this much additional waiting time. Therefore newer runners with a higher priority can
+/// overtake a waiting runner only for a limited time.
 pub const PRIORITY_STEP_MS: u64 = 60 * 60_000;
 
-/// Pending runners of a project: one level for each priority, each in order of arrival.
+/// The pending runners of a project, grouped by priority. Each group is called a *level*, and is sorted by arrival.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct PriorityLevels(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), Pending>>);
+pub(crate) struct PriorityLevels(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), QueueEntry>>);
 
-/// A pending runner. It holds the row itself, because among a million runners a lookup by id takes longer than finding a host.
-type Pending = (Fingerprint, Arc<RunnerRecord>);
+/// A pending runner. The entry holds the runner's record, not just its id: with a million runners, looking up the record would
+/// take the scheduler longer than choosing a host for the runner.
+type QueueEntry = (Fingerprint, Arc<RunnerRecord>);
 
-/// A hash of what a runner needs of its host; see [`Need::fingerprint`].
+/// A hash of a runner's requirements for a host; see [`Need::fingerprint`].
 type Fingerprint = u64;
 
 /// Iterates over a project's pending runners of all priorities, in the order in which they should start.
 #[derive(Debug)]
-pub struct InOrder<'a> {
+pub struct RunnersInStartOrder<'a> {
     /// The runners that are still to come, for each priority.
-    levels: Vec<Peekable<btree_map::Values<'a, (QueuePlace, RunnerId), Pending>>>,
-    /// The fingerprints given to [`Self::skip_all`].
+    levels: Vec<Peekable<btree_map::Values<'a, (QueuePlace, RunnerId), QueueEntry>>>,
+    /// The fingerprints given to [`Self::skip_fingerprint`].
     skipped: BTreeSet<Fingerprint>,
 }
 
-impl InOrder<'_> {
-    /// From now on skips runners whose need has this fingerprint, without reading their rows.
-    pub fn skip_all(&mut self, fingerprint: Fingerprint) {
+impl RunnersInStartOrder<'_> {
+    /// Makes the iterator skip all remaining runners with this fingerprint, without reading their records.
+    pub fn skip_fingerprint(&mut self, fingerprint: Fingerprint) {
         self.skipped.insert(fingerprint);
     }
 }
 
-impl<'a> Iterator for InOrder<'a> {
+impl<'a> Iterator for RunnersInStartOrder<'a> {
     type Item = &'a RunnerRecord;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -53,6 +58,7 @@ impl<'a> Iterator for InOrder<'a> {
             while level.next_if(|(fingerprint, _)| self.skipped.contains(fingerprint)).is_some() {}
             level.peek().is_some()
         });
+        // Compare the first runner of each level. The oldest one goes next, with priority counted as extra waiting time.
         let sort_key = |runner: &RunnerRecord| {
             let head_start = i128::from(runner.spec.priority) * i128::from(PRIORITY_STEP_MS);
             (i128::from(runner.created_at.0) - head_start, runner.queued)
@@ -61,7 +67,7 @@ impl<'a> Iterator for InOrder<'a> {
             1 => 0,
             _ => {
                 let levels = self.levels.iter_mut().enumerate();
-                levels.filter_map(|(at, level)| Some((sort_key(&level.peek()?.1), at))).min()?.1
+                levels.filter_map(|(index, level)| Some((sort_key(&level.peek()?.1), index))).min()?.1
             }
         };
         self.levels[next_level].next().map(|(_, runner)| &**runner)
@@ -88,62 +94,69 @@ impl PriorityLevels {
         self.0.is_empty()
     }
 
-    /// The first runner of each priority level.
-    pub(crate) fn heads(&self) -> impl Iterator<Item = &RunnerRecord> {
+    pub(crate) fn first_of_each_level(&self) -> impl Iterator<Item = &RunnerRecord> {
         self.0.values().filter_map(|level| Some(&*level.values().next()?.1))
     }
 
-    pub(crate) fn in_order(&self) -> InOrder<'_> {
+    pub(crate) fn in_order(&self) -> RunnersInStartOrder<'_> {
         let levels = self.0.values().map(|level| level.values().peekable()).collect();
-        InOrder { levels, skipped: BTreeSet::new() }
+        RunnersInStartOrder { levels, skipped: BTreeSet::new() }
     }
 
-    /// The runners in the same batch as `runner`, which are adjacent in the queue.
+    /// The runners in the same batch as `runner`. The runners of a batch are adjacent in the queue.
     pub(crate) fn batch_of<'a>(
         &'a self,
         runner: &RunnerRecord,
     ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
         let (batch, lowest_id) = (runner.batch(), RunnerId::from_random([0; RunnerId::LENGTH]));
-        let from_batch_on = self
+        let entries_from_batch_start = self
             .0
             .get(&runner.spec.priority)
             .zip(batch)
             .into_iter()
-            .flat_map(move |(level, first)| level.range((first, lowest_id)..));
-        from_batch_on.map(|(_, (_, other))| &**other).take_while(move |other| other.batch() == batch)
+            .flat_map(move |(level, batch_start)| level.range((batch_start, lowest_id)..));
+        entries_from_batch_start
+            .map(|(_, (_, other))| &**other)
+            .take_while(move |other| other.batch() == batch)
     }
 }
 
 impl RunnerRecord {
-    /// Identifies the runner's batch by the queue position of the batch's first runner. Only a runner's first start belongs to a batch.
+    /// Identifies the runner's batch by the `QueuePlace` of the batch's first runner. Returns `None` if the runner is not waiting
+    /// in a batch. A restarted runner is never in a batch.
     #[must_use]
     pub fn batch(&self) -> Option<QueuePlace> {
         let is_in_batch = self.spec.together && self.state == RunnerState::Pending && self.restarts == 0;
-        // `self.ordinal` is the runner's position among the runners of its launch.
+        // The runners of a launch have consecutive places in the queue, and `self.ordinal` is this runner's index among them.
+        // Going back that many places therefore gives the place of the launch's first runner.
         is_in_batch
             .then(|| QueuePlace { ordinal: self.queued.ordinal.saturating_sub(self.ordinal), ..self.queued })
     }
 }
 
 impl RunnerSpec {
-    /// The slots, thousandths of a core and bytes of memory that the runner reserves.
+    /// What the runner reserves on its host: slots (the units of a host's capacity for runners), thousandths of a CPU core, and
+    /// bytes of memory.
     #[must_use]
     pub fn resources(&self) -> [u128; 3] {
         [self.slots.into(), self.cpu_milli.into(), self.memory_bytes.into()]
     }
 }
 
-/// Refuses a batch that is larger than the project's quota of runners. It could never start, and would block the quota for ever.
+/// Refuses a batch that has more runners than the project's quota allows. Such a batch could never start, and the runners queued
+/// behind it would wait forever.
 pub(crate) fn check_batch(project: &ProjectRecord, spec: &RunnerSpec, count: usize) -> Result<(), Rejected> {
     let ProjectRecord { name, max_runners, .. } = project;
     // `spec.god` is an operator's reason for exempting the launch from quotas. It is empty for a normal launch.
     if !spec.together || !spec.god.is_empty() || count <= *max_runners as usize {
         return Ok(());
     }
-    let message = format!("{count} runners cannot start together: project {name} may have {max_runners}");
+    let message = format!(
+        "{count} runners cannot start together: project {name} may have {max_runners} runners at most"
+    );
     Err(Rejected::new(
         Code::QuotaReached,
         message,
-        format!("raise it with `stratavore quotas set {name} max-runners {count}`"),
+        format!("raise the quota with `stratavore quotas set {name} max-runners {count}`"),
     ))
 }

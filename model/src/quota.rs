@@ -1,11 +1,14 @@
-//! Quotas limit the runners, CPU and memory in use. They are set for a project, in the project's `.stratavore.yaml` ("the file"), or
-//! globally. Launches, the scheduler and placements check them.
+//! Quotas limit the number of runners, and the CPU and memory that they use. A *runner* is a command that the cluster runs. A
+//! *launch* is a request for one or more runners, which then wait in a queue until each is *placed* on a host. Quotas are set for
+//! a project, in the project's `.stratavore.yaml` ("the file"), or globally.
 //!
-//! These quotas count placed runners and are checked at placement, so the order of the queue decides who gets freed capacity. A project's
-//! `max_runners` is different: a runner is admitted under it while still pending ([`crate::lifecycle`]).
+//! Most quotas count placed runners and are checked at placement, so the order of the queue decides who gets freed capacity. The
+//! exception is a project's `max_runners`: it counts *admitted* runners. Admission is an earlier step, which gives a runner one
+//! of the project's `max_runners` places while it is still in the queue ([`crate::lifecycle`]).
 //!
-//! `spec.god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners. `spec.together` means
-//! that the runners of a launch must all start at once. `Usage::excess` returns the quota that a number of further runners would exceed.
+//! `spec.god` is an operator's reason for exempting a runner from quotas and spending budgets, and is empty for other runners.
+//! `spec.together` means that the runners of a launch must all start at once. [`Usage::exceeded_quota`] returns a quota that
+//! would be exceeded if a given number of runners were added.
 
 mod file;
 #[cfg(test)]
@@ -25,15 +28,17 @@ use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::spending::{self, Action, Budget, Period, Unit};
 use crate::state::State;
 
-/// The name under which users set a daily token limit. It is implemented as a budget, not as a quota.
+/// The name under which users set a daily limit on model tokens. The limit is implemented as a spending budget, not as a quota.
 pub const TOKENS_PER_DAY: &str = "max-tokens-per-day";
 
 const MIB: u64 = 1 << 20;
-/// The smallest [`Share`]. A coding agent does not start with less.
+/// A runner that requests no CPU or memory gets a [`Share`] of the quota. This constant is the lower bound for a share. A coding
+/// agent, such as Claude Code, needs this much to start.
 const SHARE_MIN: Share = Share { cpu_milli: 100, memory_bytes: 512 * MIB };
-/// The share under a global quota when there is no limit on runners to divide the quota by.
+/// The [`Share`] of a global CPU or memory quota when there is no global limit on runners to divide that quota by.
 const SHARE_DEFAULT: Share = Share { cpu_milli: 1000, memory_bytes: 2048 * MIB };
-/// A launch assumes that the queued runners are placed before its own. It looks at this many of them at most.
+/// When a launch is checked against the quotas, the runners that are already queued count first. At most this many of them are
+/// examined.
 const QUEUE_SCAN_MAX: usize = 1000;
 
 /// What a quota limits.
@@ -47,7 +52,7 @@ pub enum Resource {
 impl Resource {
     pub const ALL: [Self; 3] = [Self::Runners, Self::Cpu, Self::Memory];
 
-    /// The name of its quota, as people type it.
+    /// The name of this resource's quota, as users type it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -59,7 +64,7 @@ impl Resource {
 
     /// Formats an amount of this resource for display.
     #[must_use]
-    pub fn show(self, amount: u128) -> String {
+    pub fn format_amount(self, amount: u128) -> String {
         let cores = || {
             let exact = format!("{}.{:03}", amount / 1000, amount % 1000);
             exact.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -74,11 +79,12 @@ impl Resource {
     }
 }
 
-/// The scope of a quota, in the order of checking.
+/// Where a quota is set. The scopes are checked in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     Project,
-    /// The quota in the project's file. It counts all runners of the project, but delays only those that were launched with the file.
+    /// A quota in the project's file. Each runner keeps a copy of the file as it was at its launch, if there was one. A quota in
+    /// that copy counts all runners of the project, but delays only the runners that have the copy.
     File,
     Global,
 }
@@ -93,7 +99,7 @@ pub struct Quotas {
 
 impl Quotas {
     #[must_use]
-    pub const fn of(self, resource: Resource) -> u64 {
+    pub const fn limit_for(self, resource: Resource) -> u64 {
         match resource {
             Resource::Runners => self.runners,
             Resource::Cpu => self.cpu_milli,
@@ -117,8 +123,9 @@ impl State {
     }
 }
 
-/// The CPU and memory that a runner gets under a quota if its launch requested none; 0 where no quota applies. The runner is limited to its
-/// share and counts as that much. A share reserves nothing on a host, so no host is too small for it.
+/// The CPU and memory that a runner gets under a quota if its launch requested none; 0 where no quota applies. The runner is
+/// limited to its share, and the share counts against the quotas. A share reserves nothing on a host, so it plays no part in
+/// choosing the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Share {
     pub cpu_milli: u32,
@@ -126,8 +133,8 @@ pub struct Share {
 }
 
 impl Share {
-    /// What one runner with this share counts as, indexed by [`Resource`].
-    pub(crate) fn counted(self, spec: &RunnerSpec) -> [u128; 3] {
+    /// The amounts that one runner with this share counts against the quotas, indexed by [`Resource`].
+    pub(crate) fn counted_amounts(self, spec: &RunnerSpec) -> [u128; 3] {
         [1, spec.cpu_milli.max(self.cpu_milli).into(), spec.memory_bytes.max(self.memory_bytes).into()]
     }
 }
@@ -140,7 +147,7 @@ struct ApplicableQuotas {
 }
 
 impl ApplicableQuotas {
-    /// Returns `None` if no quota other than the project's `max_runners` applies.
+    /// Returns `None` if the runner is exempt, or if no quota other than the project's `max_runners` applies.
     fn of(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Option<Self> {
         let applicable = Self {
             project: state.project(project)?.quotas(),
@@ -150,16 +157,16 @@ impl ApplicableQuotas {
         (spec.god.is_empty() && applicable.limits().next().is_some()).then_some(applicable)
     }
 
-    /// The limits checked at placement. A limit from the file is ignored if it lowers nothing.
+    /// The limits checked at placement. A limit from the file is ignored unless it is stricter than the project's own quota.
     fn limits(&self) -> impl Iterator<Item = (Scope, Resource, u64)> {
         let scopes = [(Scope::Project, self.project), (Scope::File, self.file), (Scope::Global, self.global)];
-        let all = scopes
-            .into_iter()
-            .flat_map(|(scope, quotas)| Resource::ALL.map(|resource| (scope, resource, quotas.of(resource))));
+        let all = scopes.into_iter().flat_map(|(scope, quotas)| {
+            Resource::ALL.map(|resource| (scope, resource, quotas.limit_for(resource)))
+        });
         all.filter(|&(scope, resource, limit)| match scope {
             _ if limit == 0 => false,
             Scope::Project => resource != Resource::Runners,
-            Scope::File => !(1..=limit).contains(&self.project.of(resource)),
+            Scope::File => !(1..=limit).contains(&self.project.limit_for(resource)),
             Scope::Global => true,
         })
     }
@@ -173,38 +180,46 @@ impl ApplicableQuotas {
         }
     }
 
-    /// Divides the project's quota, or else the global one, equally among the runners that it allows. The file can only make the result
-    /// smaller. A share is raised to `least`, but never above a quota. `default` is the share if the number of runners is not limited.
-    fn share_of(&self, resource: Resource, least: u64, default: u64) -> u64 {
+    /// Returns one runner's share of `resource`: the project's quota divided by the project's limit on runners. If the project
+    /// has no quota for `resource`, the global quota and the global limit on runners are used instead. If there is no limit on
+    /// runners to divide by, the share is `default`.
+    ///
+    /// A quota in the file is divided in the same way, and the smaller result is used. The share is at least `minimum`, unless a
+    /// whole quota is smaller than that.
+    fn share_of(&self, resource: Resource, minimum: u64, default: u64) -> u64 {
         let per_runner = |quotas: Quotas, runners: u64| {
-            let limit = Some(quotas.of(resource)).filter(|limit| *limit > 0)?;
-            Some(limit.checked_div(runners).unwrap_or(default).max(least))
+            let limit = Some(quotas.limit_for(resource)).filter(|limit| *limit > 0)?;
+            Some(limit.checked_div(runners).unwrap_or(default).max(minimum))
         };
         let base_share = per_runner(self.project, self.project.runners)
             .or_else(|| per_runner(self.global, self.global.runners));
-        let runners = Some(self.file.runners).filter(|runners| (1..self.project.runners).contains(runners));
-        let file_share = per_runner(self.file, runners.unwrap_or(self.project.runners));
-        let limits = self.limits().filter(|(_, of, _)| *of == resource).map(|(.., limit)| limit);
+        // The file's limit on runners is used only if it is stricter than the project's.
+        let file_runners =
+            Some(self.file.runners).filter(|runners| (1..self.project.runners).contains(runners));
+        let file_share = per_runner(self.file, file_runners.unwrap_or(self.project.runners));
+        let limits = self.limits().filter(|(_, limited, _)| *limited == resource).map(|(.., limit)| limit);
         base_share.into_iter().chain(file_share).chain(limits).min().unwrap_or(0)
     }
 }
 
 /// The share that a runner with this spec would get if it were placed now.
 #[must_use]
-pub fn share(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Share {
+pub fn share_for(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Share {
     ApplicableQuotas::of(state, project, spec).map(|quotas| quotas.share(spec)).unwrap_or_default()
 }
 
 /// Whether any quota that is checked at placement applies to a runner with this spec.
 #[must_use]
-pub fn applies(state: &State, project: &ProjectName, spec: &RunnerSpec) -> bool {
+pub fn any_quota_applies(state: &State, project: &ProjectName, spec: &RunnerSpec) -> bool {
     ApplicableQuotas::of(state, project, spec).is_some()
 }
 
 /// Whether the runner alone exceeds a quota, which happens if the quota was lowered after its launch.
 #[must_use]
-pub fn never_fits(state: &State, runner: &RunnerRecord) -> bool {
-    Usage::of(state).excess(&runner.project, &runner.spec, 1).is_some_and(|excess| excess.is_permanent())
+pub fn exceeds_quota_alone(state: &State, runner: &RunnerRecord) -> bool {
+    Usage::from_state(state)
+        .exceeded_quota(&runner.project, &runner.spec, 1)
+        .is_some_and(|excess| excess.is_permanent())
 }
 
 /// The message for a runner that waits because its project has reached `max_runners`.
@@ -213,52 +228,61 @@ pub fn max_runners_message(state: &State, project: &ProjectName) -> String {
     let max = state.project(project).map_or(0, |project| project.max_runners);
     format!(
         "project {project} has {} of {max} runners (raise it with `stratavore quotas set {project} max-runners N`)",
-        state.admitted(project)
+        state.admitted_runner_count(project)
     )
 }
 
-/// The budget that limits the daily tokens of `scope`, such as `project:NAME`. A budget that only warns does not count.
+/// The budget that limits the daily model tokens of `scope`, a string such as `project:NAME`. A budget that only warns is
+/// ignored.
 #[must_use]
-pub fn tokens_per_day<'a>(state: &'a State, scope: &str) -> Option<&'a Budget> {
+pub fn daily_token_budget<'a>(state: &'a State, scope: &str) -> Option<&'a Budget> {
     spending::budgets(state, Some(scope))
         .filter(|budget| (budget.period, budget.unit) == (Period::Daily, Unit::Tokens))
         .find(|budget| budget.action != Action::Warn)
 }
 
-/// The quota usage after the queued runners that fit have been placed. The queue is not read if it cannot affect this launch.
+/// The quota usage as it would be once the queued runners that fit are placed. The queue is skipped if it cannot affect the
+/// launch of `count` runners with this spec.
 fn usage_after_queue<'a>(
     state: &'a State,
     project: &ProjectName,
     spec: &RunnerSpec,
     count: usize,
 ) -> Usage<'a> {
-    let mut usage = Usage::of(state);
-    if count == 0 || !applies(state, project, spec) || usage.excess(project, spec, 1).is_some() {
+    let mut usage = Usage::from_state(state);
+    if count == 0
+        || !any_quota_applies(state, project, spec)
+        || usage.exceeded_quota(project, spec, 1).is_some()
+    {
         return usage;
     }
     let has_global_quota = state.global_quotas() != Quotas::default();
+    // Count each queued runner that competes for the same quotas and could be placed now. A runner cannot be placed while it
+    // waits for a restart delay or a spending budget, while it exceeds a quota, or if it fits on no host.
     for runner in state.queue().take(QUEUE_SCAN_MAX).filter_map(|id| state.runner(id)) {
         if (has_global_quota || runner.project == *project)
             && runner.backoff_until(state.now()).is_none()
             && !crate::parking::waits_for_budget(state, runner)
-            && usage.excess(&runner.project, &runner.spec, 1).is_none()
+            && usage.exceeded_quota(&runner.project, &runner.spec, 1).is_none()
             && !fits_nowhere(state.hosts(), &Need::of(runner))
         {
-            usage.take(&runner.project, &runner.spec);
+            usage.add_runner(&runner.project, &runner.spec);
         }
     }
     usage
 }
 
-/// Refuses a launch with invalid limits, or one that would wait forever.
-pub(crate) fn check(
+/// Refuses a launch with invalid limits, or one that would exceed a quota even if all other runners ended.
+pub(crate) fn check_launch(
     state: &State,
     project: &ProjectName,
     spec: &RunnerSpec,
     count: usize,
 ) -> Result<(), Rejected> {
-    file::check(spec)?;
-    let excess = Usage::of(state).excess(project, spec, if spec.together { count } else { 1 });
+    // A launch can include a limit on model tokens and a copy of the file. Validate both.
+    file::check_token_limit_and_file(spec)?;
+    let excess =
+        Usage::from_state(state).exceeded_quota(project, spec, if spec.together { count } else { 1 });
     match excess.filter(Excess::is_permanent) {
         Some(excess) => Err(Rejected::new(Code::QuotaReached, excess.cause(), excess.remedy())),
         None => Ok(()),
@@ -274,29 +298,31 @@ pub(crate) fn count_within_quotas(
     no_queue: bool,
 ) -> Result<usize, Rejected> {
     let usage = usage_after_queue(state, project, spec, count);
-    match usage.excess(project, spec, count) {
+    match usage.exceeded_quota(project, spec, count) {
         None => Ok(count),
         Some(excess) if no_queue => {
             let next = format!("{}, or leave out --no-queue", excess.remedy());
             Err(Rejected::new(Code::QuotaReached, excess.cause(), next))
         }
         Some(_) if spec.together => Ok(0),
-        Some(_) => Ok((1..count).take_while(|fewer| usage.excess(project, spec, *fewer).is_none()).count()),
+        Some(_) => Ok((1..count)
+            .take_while(|runners| usage.exceeded_quota(project, spec, *runners).is_none())
+            .count()),
     }
 }
 
-/// Refuses an amount that must be a typo.
+/// Refuses a quota that is so small or so large that it is probably a typo.
 pub(crate) fn check_amount(resource: Resource, amount: u64) -> Result<(), Rejected> {
     let (least, most) = match resource {
         Resource::Runners => (1, crate::limits::RUNNERS_LIVE_MAX as u64),
         Resource::Cpu => (10, u32::MAX.into()),
-        // 2^53 is the largest size that all JSON parsers represent exactly.
+        // 2^53 is the limit up to which all JSON parsers represent integers exactly.
         Resource::Memory => (16 * MIB, 1 << 53),
     };
     if amount == 0 || (least..=most).contains(&amount) {
         return Ok(());
     }
-    let [least, most] = [least, most].map(|bound| resource.show(bound.into()));
+    let [least, most] = [least, most].map(|bound| resource.format_amount(bound.into()));
     let message = format!("the quota {} must be between {least} and {most}", resource.name());
     Err(Rejected::bad_argument(resource.name(), message, "choose an amount in that range"))
 }

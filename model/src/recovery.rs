@@ -1,55 +1,64 @@
-//! Tells which runners must wait after a recovery (rule P30 in docs/protocol.md). A recovery is a restore from a backup or a forced
-//! recovery of a lost quorum; both can lose the newest log entries. So a runner that this state shows as pending may in fact be running.
-//! A host whose join was lost is called *forgotten*. The scheduler, the nodes and the commands share these queries.
+//! Tells which runners (commands that the cluster runs) must wait to be started after a recovery (rule P30 in docs/protocol.md).
+//! A recovery is a restore from a backup, or a forced restart of a cluster that has lost its quorum. Both can lose the newest
+//! Raft log entries. If the entry that placed a runner on a host is lost, the state shows the runner as pending (waiting for a
+//! host), although it is running. If the entry that added a host is lost, the host is called *forgotten*. A forgotten host might
+//! have runners too, so the cluster records it when it tries to connect.
 //!
-//! Each recovery raises the cluster's incarnation number, at the log index `raised_at_index`; that index is 0 if there was no recovery.
-//! After a recovery, a host is *unlisted* until it has sent the full list of its runners.
+//! Each recovery increases a counter, the cluster's *incarnation*. `raised_at_index` is the log index at which that last
+//! happened, or 0 if there was no recovery. After a recovery, a host is *unlisted* until it has sent the full list of its
+//! runners.
 
 use crate::command::VERSION_6;
 use crate::host::{HostRecord, HostState};
 use crate::id::HostId;
 use crate::identity::SpkiHash;
-use crate::limits::{FORGOTTEN_MAX, HOSTS_MAX};
+use crate::limits::{FORGOTTEN_HOSTS_MAX, HOSTS_MAX};
 use crate::runner::RunnerRecord;
 use crate::state::State;
 
 impl State {
-    /// Whether a pending runner may have been placed by a log entry that a recovery has lost.
+    /// Whether a pending runner might date from before the last recovery. If so, it might already be running, because the
+    /// recovery might have lost the log entry that placed it on a host.
     #[must_use]
-    pub fn predates_recovery(&self, runner: &RunnerRecord) -> bool {
+    pub fn might_predate_recovery(&self, runner: &RunnerRecord) -> bool {
         let Some(cluster) = self.cluster().filter(|cluster| cluster.raised_at_index > 0) else {
             return false;
         };
-        let launched_since = runner.launched_in == Some(cluster.incarnation.n);
-        // A restart gives the runner a new position in the queue, but its start from before the recovery may still be running.
-        !launched_since && (runner.queued.index <= cluster.raised_at_index || runner.restarts > 0)
+        // `launched_in` is the incarnation in which the runner was launched or last placed; `n` is the current one.
+        let launched_after_recovery = runner.launched_in == Some(cluster.incarnation.n);
+        // `queued.index` is the log index at which the runner was last queued. Restarting a runner queues it again. A restarted
+        // runner can therefore have an index after the recovery, although its process from before might still be running.
+        !launched_after_recovery && (runner.queued.index <= cluster.raised_at_index || runner.restarts > 0)
     }
 
-    /// Whether a pending runner may be running on a host that has not listed its runners since the incarnation was raised.
+    /// Whether a pending runner might be running on an unlisted host.
     #[must_use]
-    pub fn may_run_on_unlisted_host(&self, runner: &RunnerRecord) -> bool {
-        self.unlisted_hosts().len() > 0 && self.predates_recovery(runner)
+    pub fn might_run_on_unreported_host(&self, runner: &RunnerRecord) -> bool {
+        self.hosts_without_runner_list().len() > 0 && self.might_predate_recovery(runner)
     }
 
-    /// Whether there was a recovery, after which hosts may turn up that are not registered here.
+    /// Whether forgotten hosts might still turn up and be recorded, because there was a recovery.
     #[must_use]
-    pub fn may_have_forgotten(&self) -> bool {
-        // Forgotten hosts are recorded only from cluster version 6 on.
-        self.is_at(VERSION_6) && self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
+    pub fn might_have_forgotten_hosts(&self) -> bool {
+        // The cluster version is the set of features in force. Forgotten hosts are recorded only from version 6 on.
+        self.is_version_at_least(VERSION_6)
+            && self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
     }
 
-    /// Whether a caller should be recorded as a forgotten host. Its certificate has the id `host`, and a public key with the hash `spki`.
-    /// Both must be unknown, and the limits must allow another host.
+    /// Whether a machine that tries to connect should be recorded as a forgotten host. `host` is the id in its certificate, and
+    /// `spki` is the hash of its public key. It is recorded only if both are unknown to the cluster, and if the limits on the
+    /// number of hosts allow another one.
     #[must_use]
-    pub fn has_forgotten(&self, host: HostId, spki: &SpkiHash) -> bool {
-        self.may_have_forgotten()
+    pub fn should_record_as_forgotten(&self, host: HostId, spki: &SpkiHash) -> bool {
+        self.might_have_forgotten_hosts()
             && self.host(host).is_none()
             && self.key(spki).is_none()
-            && self.hosts_present() < HOSTS_MAX
-            && self.hosts().filter(|host| self.is_forgotten(host)).count() < FORGOTTEN_MAX
+            && self.present_host_count() < HOSTS_MAX
+            && self.hosts().filter(|host| self.is_forgotten(host)).count() < FORGOTTEN_HOSTS_MAX
     }
 
-    /// Whether this row stands for a forgotten host. Its key is not registered, so it is not admitted until it joins again.
+    /// Whether the record stands for a forgotten host. Such a host's public key is not registered, so the host is refused until
+    /// it joins the cluster again.
     #[must_use]
     pub fn is_forgotten(&self, host: &HostRecord) -> bool {
         host.state != HostState::Removed && self.key(&host.spki).is_none()

@@ -1,7 +1,9 @@
-//! The replies that the proposer of a Raft log entry gets when the entry is applied. A refusal is a reply like any other.
+//! The replies that the proposer of a Raft log entry gets when the entry is applied. If the entry is rejected, the reply says
+//! why.
 //!
-//! An epoch is one start of a runner. A fence is the leader's declaration that runners on a silent host are dead, so that they may start
-//! elsewhere. The fence is said to cover those runners.
+//! A *runner* is one program that the cluster runs on a host, and an *epoch* is one start of a runner. A *fence* is the leader's
+//! declaration that certain runners on an unresponsive host are dead, so that they can be started elsewhere. The fence is said to
+//! *cover* those runners.
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use crate::time::Millis;
 
 macro_rules! codes {
     ($($variant:ident = $text:literal,)*) => {
-        /// Why something was refused: stable words that programs may match on.
+        /// Why a request was rejected. The codes are stable, so programs can match on them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         pub enum Code {
             $($variant,)*
@@ -46,10 +48,14 @@ codes! {
     RunnerNotFound = "runner_not_found",
     RunnerAmbiguous = "runner_ambiguous",
     RunnerEnded = "runner_ended",
+    // The runner's end is not confirmed yet, or some of its processes are left.
     RunnerUnsettled = "runner_unsettled",
     QuotaReached = "quota_reached",
+    // The suitable hosts do not have enough room for the runner.
     NoCapacity = "no_capacity",
+    // No ready host meets the runner's requirements.
     NoHost = "no_host",
+    // The event log has no room, because too many of its events still wait for export to Postgres or RabbitMQ.
     HistoryBacklog = "history_backlog",
     HostNotFound = "host_not_found",
     HostHasRunners = "host_has_runners",
@@ -60,7 +66,9 @@ codes! {
     TokenExpired = "token_expired",
     TokenUsed = "token_used",
     TokenRevoked = "token_revoked",
+    // The token belongs to another cluster.
     TokenForeign = "token_foreign",
+    // The token is for another role. For example, a node tried to join with a token for a host.
     TokenRole = "token_role",
     RequestIdConflict = "request_id_conflict",
     RequestIdExpired = "request_id_expired",
@@ -78,22 +86,28 @@ codes! {
     DuplicateHost = "duplicate_host",
     NotInitialized = "not_initialized",
     AlreadyInitialized = "already_initialized",
+    // The proposed *incarnation* is not above the cluster's. Each restore or forced recovery raises this number.
     OlderIncarnation = "older_incarnation",
+    // The host's runners might have no deadline at which they stop when the host loses contact with the cluster.
     LeaseUnbounded = "lease_unbounded",
     NotCoverable = "not_coverable",
+    // A connecting host still runs an epoch that a fence has declared dead.
     CoveredAlive = "covered_alive",
     HostReachable = "host_reachable",
     LoopbackAddress = "loopback_address",
     LastNode = "last_node",
     VersionTooOld = "version_too_old",
     VersionNotSupported = "version_not_supported",
+    // The request needs a newer cluster version. `stratavore cluster finalize` raises the version after an upgrade.
     NotFinalized = "not_finalized",
     InternalError = "internal_error",
     SessionNotFound = "session_not_found",
+    // A runner owns the coding-agent session or has taken it over, or a fork of the session still needs its data.
     SessionOwned = "session_owned",
     SecretNotFound = "secret_not_found",
     BudgetNotFound = "budget_not_found",
     BudgetExhausted = "budget_exhausted",
+    // The host refused a request about a coding-agent session.
     HostRefused = "host_refused",
     ProjectInUse = "project_in_use",
     UserNotFound = "user_not_found",
@@ -126,29 +140,29 @@ impl FromStr for Code {
     }
 }
 
-/// A refusal code that this version does not know.
+/// A rejection code that this version does not know.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown refusal {0:?}")]
 pub struct UnknownCode(String);
 
-/// A refusal: what, why, and what to do about it.
+/// The rejection of a request, with its reason and with advice for the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Rejected {
     pub code: Code,
-    /// What was refused and why.
+    /// What was rejected and why.
     pub message: String,
-    /// What the caller can do next; may be empty.
+    /// The suggested next step for the caller, or empty if there is none.
     pub next: String,
-    /// The request's field that is at fault, if one is.
+    /// The field of the request that caused the rejection, if a single field did.
     pub field: Option<String>,
-    /// The cluster's time, if the request was refused because the timestamp in its request id is too far off. The caller can compare
-    /// the cluster's time with its own clock.
+    /// The cluster's time. It is set if the request was rejected because the timestamp in its request id is too far from that
+    /// time. This lets the caller see how wrong its clock is.
     pub cluster_time: Option<Millis>,
 }
 
 impl Rejected {
-    /// A refusal that names no field.
+    /// Creates a rejection that names no field.
     #[must_use]
     pub fn new(code: Code, message: impl Into<String>, next: impl Into<String>) -> Self {
         Self { code, message: message.into(), next: next.into(), field: None, cluster_time: None }
@@ -158,30 +172,30 @@ impl Rejected {
         Self { cluster_time: Some(now), ..self }
     }
 
-    /// Names the field at fault.
+    /// Sets the field of the request that caused the rejection.
     #[must_use]
-    pub fn field(mut self, field: impl Into<String>) -> Self {
+    pub fn with_field(mut self, field: impl Into<String>) -> Self {
         self.field = Some(field.into());
         self
     }
 
-    /// A refusal for a field whose value is out of bounds.
+    /// Creates a rejection for a field whose value is out of bounds.
     #[must_use]
     pub fn bad_argument(field: &str, message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self::new(Code::BadArgument, message, next).field(field)
+        Self::new(Code::BadArgument, message, next).with_field(field)
     }
 
-    /// A refusal for a field that is not a valid name or id.
+    /// Creates a rejection for a field that is not a valid name or id.
     #[must_use]
     pub fn bad_name(field: &str, error: &IdError) -> Self {
         let next = match error {
             IdError::Name { .. } => "use lowercase letters, digits and '-', for example web-1",
             IdError::Id { .. } | IdError::Number { .. } => "copy the id from the list it is shown in",
         };
-        Self::new(Code::BadName, error.to_string(), next).field(field)
+        Self::new(Code::BadName, error.to_string(), next).with_field(field)
     }
 
-    /// The refusal for a command that panicked (rule P23 in docs/protocol.md).
+    /// Creates the rejection for a command that panicked (rule P23 in docs/protocol.md).
     #[must_use]
     pub fn internal_error() -> Self {
         Self::new(
@@ -192,8 +206,8 @@ impl Rejected {
     }
 }
 
-/// Identifies one report of a host about one runner; `rev` numbers the reports within an epoch. The host gets it back as an
-/// acknowledgement.
+/// Identifies one report in which a host says what it has observed about a runner. `rev` numbers the reports within an epoch. The
+/// cluster acknowledges a report by sending this key back to the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ObservedKey {
     pub runner: RunnerId,
@@ -201,7 +215,7 @@ pub struct ObservedKey {
     pub rev: u64,
 }
 
-/// A proposed assignment of a runner to a host that the state machine refused.
+/// An assignment of a runner to a host that was proposed, but that the state machine refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RefusedPlacement {
     pub runner: RunnerId,
@@ -211,7 +225,7 @@ pub struct RefusedPlacement {
 
 /// One epoch of a runner that a fence covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Covered {
+pub struct CoveredEpoch {
     pub runner: RunnerId,
     pub epoch: Epoch,
 }
@@ -223,19 +237,20 @@ pub struct RefusedCoverage {
     pub reason: String,
 }
 
-/// The answer to an entry.
+/// The reply to an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Reply {
     Rejected(Rejected),
     /// The command succeeded and has no result.
     Done,
     Project(ProjectName),
-    /// The new runners, in the order of the launch. `queued` is the reason why they wait, or empty if they can start.
+    /// The runners that a launch request has created, in the order in which the request lists their runner ids. `queued` is the
+    /// reason why they wait, or empty if they can start.
     Launched {
         runners: Vec<RunnerId>,
         queued: String,
     },
-    /// The runners that were asked to stop now, or were already stopping.
+    /// The runners that this entry asked to stop, and those that were already stopping.
     Stopping {
         runners: Vec<RunnerId>,
     },
@@ -249,31 +264,33 @@ pub enum Reply {
     Observed {
         acknowledged: Vec<ObservedKey>,
     },
-    /// The host is admitted. `host_epoch` identifies this admission in its later messages.
+    /// The host's connection was accepted. `host_epoch` has the same type as a runner's epoch, but belongs to the host: it
+    /// identifies the period that lasts until the host is next fenced. The host includes it in its later messages.
     Connected {
         host_epoch: Epoch,
         acknowledged: Vec<ObservedKey>,
     },
-    /// The epochs that now count as dead, and those that could not be declared dead.
+    /// The epochs that now count as dead, and the runners that could not be declared dead.
     Fenced {
-        covered: Vec<Covered>,
+        covered: Vec<CoveredEpoch>,
         refused: Vec<RefusedCoverage>,
     },
     Host(HostId),
+    /// The id of a join token, an API token or a browser's login.
     Token(TokenId),
-    /// A join token was redeemed, and the joiner's key is registered as this identity.
+    /// A node, host or user has joined the cluster with a join token. Its public key is now registered under `identity`.
     Redeemed {
         identity: Actor,
         /// Host name, user name or node number.
         name: String,
     },
     Node(NodeId),
-    /// One answer per entry of a [`crate::command::Command::Batch`].
+    /// One reply per entry of a [`crate::command::Command::Batch`].
     Batch(Vec<Reply>),
 }
 
 impl Reply {
-    /// The refusal, if it is one.
+    /// Returns the rejection, if this reply is `Rejected`.
     #[must_use]
     pub const fn rejected(&self) -> Option<&Rejected> {
         if let Self::Rejected(rejected) = self { Some(rejected) } else { None }
@@ -282,20 +299,20 @@ impl Reply {
     /// Converts to a `Result`, for callers that use `?`.
     ///
     /// # Errors
-    /// The refusal, if it is one.
+    /// Fails if this reply is `Rejected`.
     pub fn into_result(self) -> Result<Self, Rejected> {
         if let Self::Rejected(rejected) = self { Err(rejected) } else { Ok(self) }
     }
 }
 
-/// The result of applying an entry: the reply for its proposer and the events for everyone.
+/// The result of applying an entry: the reply for its proposer, and the events that the entry has caused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     pub reply: Reply,
     pub events: Vec<Arc<RecordedEvent>>,
 }
 
-/// A host as messages refer to it: name and id.
+/// Formats a host's name and id for use in a message.
 pub(crate) fn name_and_id(name: &HostName, id: HostId) -> String {
     format!("{name} ({id})")
 }

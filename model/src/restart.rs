@@ -1,6 +1,9 @@
-//! How often a runner is restarted, and after what back-off; [`crate::end`] decides whether it is. All times are cluster time, the
-//! replicated clock, so that every node computes the same result. An epoch is one start of a runner. To place a runner is to assign
-//! it to a host.
+//! Limits and delays for restarting a *runner*, a command that the cluster runs. Whether a runner is restarted at all is decided
+//! in [`crate::end`]. A runner's restart policy is `never`, `on-failure` or `always`.
+//!
+//! To *place* a runner is to assign it to a host. Each placement begins a new *start* of the runner, which is identified by an
+//! *epoch*. The *back-off* is the delay before a restart. All times are *cluster time*, a clock that is part of the replicated
+//! state, so that every node computes the same result.
 
 use std::sync::Arc;
 
@@ -10,46 +13,52 @@ use crate::id::{Epoch, HostId};
 use crate::runner::{Exit, RestartPolicy, RunnerRecord};
 use crate::time::Millis;
 
-/// `on-failure` restarts this many times in a row; then the runner has failed. `always` never gives up.
+/// The policy `on-failure` restarts a runner at most this many times in a row. If the command fails again, the runner is marked
+/// as failed. The policy `always` has no limit.
 pub const RESTARTS_MAX: u32 = 3;
 
-/// A start that has run this long since its placement counts as stable, and resets the restart counts.
+/// A start is *stable* if it lasts this long from its placement. A stable start resets the restart counts.
 pub const STABLE_MS: u64 = 10 * 60 * 1000;
 
-/// The wait before the first restart in a row; every further one is twice as long.
+/// The back-off before the first restart. It doubles with each further restart in a row.
 pub const BACKOFF_FIRST_MS: u64 = 1000;
 
-/// The longest wait.
+/// The longest back-off.
 pub const BACKOFF_MAX_MS: u64 = 5 * 60 * 1000;
 
-/// Reason of a pending runner that waits before it is started again.
+/// The `reason` of a runner that is waiting for its back-off to end.
 pub const RESTART_BACKOFF: &str = "restart_backoff";
 
-/// Reason of a runner whose command failed too often in a row.
+/// The `reason` of a runner whose command failed too many times in a row.
 pub const RESTART_LIMIT: &str = "restart_limit";
 
 /// A runner's automatic-restart state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Retry {
-    /// Consecutive restarts by the policy. A stable start and `stratavore restart` reset it.
+    /// The number of restarts in a row that the restart policy has made. It is reset by a stable start, and when a person runs
+    /// `stratavore restart`.
     pub attempts: u32,
-    /// Cluster time before which the runner is not placed. It is 0 if there is no wait, and while the runner is placed.
+    /// The time before which the runner must not be placed. It is 0 if there is no back-off, and while the runner is on a host.
     pub not_before: Millis,
-    /// Cluster time of its last placement; 0 = never placed.
+    /// The time of the runner's last placement, or 0 if it was never placed.
     pub placed_at: Millis,
-    /// The previous start; before cluster version 6, the last start after which the policy restarted it.
+    /// The runner's previous start. While the cluster version (the set of features that the cluster has enabled) is below 6, this
+    /// is updated only when the restart policy restarts the runner, and not on other restarts.
     pub last: Option<LastStart>,
-    /// Consecutive restarts after ends that neither the command nor a person caused, such as a host failure. A stable start, an exit of the
-    /// command and `stratavore restart` reset it. It is not serialized while 0, so that the hash of older rows stays the same.
+    /// The number of restarts in a row that neither the command nor a person caused, for example after host failures. It is reset
+    /// by a stable start, when the command exits, and when a person runs `stratavore restart`.
+    ///
+    /// Nodes compare hashes of their serialized state. The field is omitted while it is 0, so that records from before the field
+    /// existed keep their hash.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     #[serde(rename = "setbacks")]
     pub involuntary_restarts: u32,
 }
 
-/// How many earlier starts a runner's row remembers.
+/// How many ended starts `RunnerRecord::earlier` holds.
 pub const EARLIER_STARTS_MAX: usize = 16;
 
-/// A start that has ended. Its output is stored on `host`.
+/// A start that has ended. Despite the name, it can be any past start, not only the last. Its output is stored on `host`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LastStart {
     pub epoch: Epoch,
@@ -58,51 +67,51 @@ pub struct LastStart {
 }
 
 impl Retry {
-    /// The retry state of a new runner; none if its policy needs none.
+    /// The restart state of a new runner, or `None` if the policy is `never`.
     #[must_use]
-    pub fn of(policy: RestartPolicy) -> Option<Self> {
+    pub fn for_policy(policy: RestartPolicy) -> Option<Self> {
         (policy != RestartPolicy::Never).then(Self::default)
     }
 
     /// The state after the runner is placed at `now`.
-    pub(crate) fn placed(self, now: Millis) -> Self {
+    pub(crate) fn after_placement(self, now: Millis) -> Self {
         Self { not_before: Millis(0), placed_at: now, ..self }
     }
 
-    /// Resets the counts and the back-off, as a request by a person does.
+    /// Resets the restart counts and the back-off. This is used when a person restarts or kills the runner.
     pub(crate) fn reset_counts(self) -> Self {
         Self { attempts: 0, involuntary_restarts: 0, not_before: Millis(0), ..self }
     }
 
-    /// Delays the next placement by this long.
-    pub(crate) fn after(self, now: Millis, delay_ms: u64) -> Self {
+    /// Delays the next placement until `delay_ms` after `now`.
+    pub(crate) fn with_delay(self, now: Millis, delay_ms: u64) -> Self {
         Self { not_before: if delay_ms == 0 { Millis(0) } else { now.plus(delay_ms) }, ..self }
     }
 }
 
 /// The back-off after this many consecutive restarts, in milliseconds.
-pub(crate) fn backoff(restarts: u32) -> u64 {
-    let doubled = 1_u64.checked_shl(restarts).and_then(|times| BACKOFF_FIRST_MS.checked_mul(times));
+pub(crate) fn backoff_ms(restarts: u32) -> u64 {
+    let doubled = 1_u64.checked_shl(restarts).and_then(|factor| BACKOFF_FIRST_MS.checked_mul(factor));
     doubled.unwrap_or(BACKOFF_MAX_MS).min(BACKOFF_MAX_MS)
 }
 
 /// How many restarts in a row the policy allows. `None` if it has no limit, or never restarts.
 #[must_use]
-pub fn limit(policy: RestartPolicy) -> Option<u32> {
+pub fn max_restarts(policy: RestartPolicy) -> Option<u32> {
     (policy == RestartPolicy::OnFailure).then_some(RESTARTS_MAX)
 }
 
 /// Formats a restart count, such as `restart 2 of 3` or `restart 7`.
 #[must_use]
 pub fn format_restart_count(policy: RestartPolicy, attempts: u32) -> String {
-    match limit(policy) {
+    match max_restarts(policy) {
         Some(limit) => format!("restart {attempts} of {limit}"),
         None => format!("restart {attempts}"),
     }
 }
 
 impl Exit {
-    /// How a command ended, for people: `exited with 3`, `ended by signal 9 (oom)`.
+    /// Describes for a person how the command ended, such as `exited with 3` or `ended by signal 9 (oom)`.
     #[must_use]
     pub fn describe(&self) -> String {
         let how = match (self.code, self.signal) {
@@ -119,26 +128,28 @@ impl Exit {
 }
 
 impl RunnerRecord {
-    /// The end of the runner's back-off, at cluster time `now`; none if it may be placed. A time beyond the longest back-off means that the
-    /// clock has since been set back (rule P4 in docs/protocol.md), and is ignored.
+    /// Returns when the runner's back-off ends, or `None` if the runner can be placed at `now`. If the end is more than
+    /// `BACKOFF_MAX_MS` away, the clock must have been set back (rule P4 in docs/protocol.md), and the back-off is ignored.
     #[must_use]
     pub fn backoff_until(&self, now: Millis) -> Option<Millis> {
         let until = self.retry.as_ref()?.not_before;
         (until > now && until.since(now) <= BACKOFF_MAX_MS).then_some(until)
     }
 
-    /// The number of consecutive restarts, and their limit. There is no limit if the restarts were not caused by the runner's command.
+    /// The number of restarts in a row, and their limit. If the latest restarts were involuntary, only those are counted, and
+    /// they have no limit. Otherwise the restart policy's count and limit are returned.
     #[must_use]
     pub fn restarts_in_a_row(&self) -> (u32, Option<u32>) {
         match &self.retry {
             Some(retry) if retry.involuntary_restarts > 0 => (retry.involuntary_restarts, None),
-            Some(retry) => (retry.attempts, limit(self.spec.restart)),
+            Some(retry) => (retry.attempts, max_restarts(self.spec.restart)),
             None => (0, None),
         }
     }
 
-    /// The hosts on which the runner's latest starts failed, one after another. The scheduler prefers any other host.
-    pub fn failed_on(&self) -> impl Iterator<Item = HostId> + '_ {
+    /// The hosts that could not start the runner's command, newest first. The list ends at the most recent start that did
+    /// not fail in this way. The scheduler prefers any other host.
+    pub fn hosts_that_failed_to_start(&self) -> impl Iterator<Item = HostId> + '_ {
         let never_ran = |start: &&LastStart| {
             let prefix = start.exit.reason.split(':').next().unwrap_or_default();
             START_FAILURES.contains(&prefix)
@@ -147,42 +158,46 @@ impl RunnerRecord {
     }
 }
 
-/// Prefixes of the reasons for a start that its host could not execute.
+/// An exit reason that begins with one of these means that the host could not start the command.
 pub(crate) const START_FAILURES: [&str; 3] = ["start_failed", "workdir_missing", "program_missing"];
 
 #[cfg(test)]
 mod tests {
+    //! A prefix such as `p8` in a test's name is the rule in docs/protocol.md that the test checks. An *observation* is a host's
+    //! report of a runner's state. The number passed to `build_observation` is its revision, which is higher in later reports.
+
     use super::*;
-    use crate::lab::{HOLD_WAITED, Lab};
-    use crate::query::{DesiredWant, desired};
+    use crate::lab::{HOLD_EXPIRED_MS, Lab};
+    use crate::query::{RequiredHostAction, desired_set};
     use crate::{EventKind, RunnerId, RunnerState, ShownState};
 
-    fn lab() -> (Lab, HostId, HostId) {
+    /// Returns a `Lab`, which simulates a cluster for tests. It has two hosts, and a project `web` with a quota of two runners.
+    fn lab_with_two_hosts() -> (Lab, HostId, HostId) {
         let mut lab = Lab::new();
         lab.create_project("web", 2).unwrap();
         let (a, b) = lab.two_hosts(4);
         (lab, a, b)
     }
 
-    fn exit(code: i32) -> Exit {
+    fn exit_with_code(code: i32) -> Exit {
         Exit { code: Some(code), reason: "exited".into(), ..Exit::default() }
     }
 
-    /// Places the runner, and then reports its exit.
-    fn run(lab: &mut Lab, runner: RunnerId, host: HostId, exit: Exit) -> Epoch {
+    /// Places the runner on `host`, and reports that it ran and then exited.
+    fn place_and_exit(lab: &mut Lab, runner: RunnerId, host: HostId, exit: Exit) -> Epoch {
         let epoch = lab.assign(runner, host).unwrap();
-        lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+        lab.report(host, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
         report_exit(lab, runner, host, epoch, exit);
         epoch
     }
 
     fn report_exit(lab: &mut Lab, runner: RunnerId, host: HostId, epoch: Epoch, exit: Exit) {
-        let mut ended = lab.observed(runner, epoch, 5, RunnerState::Terminated);
+        let mut ended = lab.build_observation(runner, epoch, 5, RunnerState::Terminated);
         ended.exit = Some(exit);
         lab.report(host, vec![ended]).unwrap();
     }
 
-    fn shown(lab: &Lab, runner: RunnerId) -> (ShownState, String) {
+    fn state_and_reason(lab: &Lab, runner: RunnerId) -> (ShownState, String) {
         let record = lab.state.runner(runner).unwrap();
         (record.shown_state(), record.reason.clone())
     }
@@ -195,17 +210,17 @@ mod tests {
 
     #[test]
     fn on_failure_restarts_three_times_in_a_row_and_then_fails() {
-        let (mut lab, a, b) = lab();
-        let runner = lab.launch_policy(RestartPolicy::OnFailure).unwrap();
-        let mut last = run(&mut lab, runner, a, exit(7));
+        let (mut lab, a, b) = lab_with_two_hosts();
+        let runner = lab.launch_with_policy(RestartPolicy::OnFailure).unwrap();
+        let mut previous_epoch = place_and_exit(&mut lab, runner, a, exit_with_code(7));
         for wait in [1000, 2000, 4000] {
-            assert_eq!(shown(&lab, runner), (ShownState::Pending, RESTART_BACKOFF.into()));
-            lab.pass(wait - 1);
+            assert_eq!(state_and_reason(&lab, runner), (ShownState::Pending, RESTART_BACKOFF.into()));
+            lab.advance_clock(wait - 1);
             assert_eq!(lab.assign(runner, b).unwrap_err(), RESTART_BACKOFF);
-            lab.pass(1);
-            let next = run(&mut lab, runner, b, exit(7));
-            assert!(next > last, "a restart is a new epoch");
-            last = next;
+            lab.advance_clock(1);
+            let epoch = place_and_exit(&mut lab, runner, b, exit_with_code(7));
+            assert!(epoch > previous_epoch, "a restart is a new epoch");
+            previous_epoch = epoch;
         }
         let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.state, record.reason.as_str()), (RunnerState::Failed, RESTART_LIMIT));
@@ -219,19 +234,23 @@ mod tests {
             ]
         );
         lab.restart(runner).unwrap();
-        run(&mut lab, runner, a, exit(1));
-        assert_eq!(lab.state.runner(runner).unwrap().retry.as_ref().unwrap().attempts, 1, "it begins anew");
+        place_and_exit(&mut lab, runner, a, exit_with_code(1));
+        assert_eq!(
+            lab.state.runner(runner).unwrap().retry.as_ref().unwrap().attempts,
+            1,
+            "a manual restart resets the count"
+        );
     }
 
     #[test]
     fn success_ends_an_on_failure_runner_while_always_restarts_without_limit() {
-        let (mut lab, a, _) = lab();
-        let once = lab.launch_policy(RestartPolicy::OnFailure).unwrap();
-        run(&mut lab, once, a, exit(0));
-        assert_eq!(shown(&lab, once), (ShownState::Terminated, "exited".into()));
-        let always = lab.launch_policy(RestartPolicy::Always).unwrap();
+        let (mut lab, a, _) = lab_with_two_hosts();
+        let on_failure = lab.launch_with_policy(RestartPolicy::OnFailure).unwrap();
+        place_and_exit(&mut lab, on_failure, a, exit_with_code(0));
+        assert_eq!(state_and_reason(&lab, on_failure), (ShownState::Terminated, "exited".into()));
+        let always = lab.launch_with_policy(RestartPolicy::Always).unwrap();
         for attempt in 0..12 {
-            run(&mut lab, always, a, exit(attempt % 2));
+            place_and_exit(&mut lab, always, a, exit_with_code(attempt % 2));
             let record = lab.state.runner(always).unwrap();
             let wait = record.backoff_until(lab.state.now()).unwrap().since(lab.state.now());
             assert_eq!(
@@ -241,94 +260,114 @@ mod tests {
                     .copied()
                     .unwrap_or(BACKOFF_MAX_MS)
             );
-            lab.pass(wait);
+            lab.advance_clock(wait);
         }
     }
 
     #[test]
-    fn a_stable_start_sets_the_count_back() {
-        let (mut lab, a, _) = lab();
-        let runner = lab.launch_policy(RestartPolicy::OnFailure).unwrap();
+    fn a_stable_start_resets_the_restart_count() {
+        let (mut lab, a, _) = lab_with_two_hosts();
+        let runner = lab.launch_with_policy(RestartPolicy::OnFailure).unwrap();
         for _ in 0..5 {
             let epoch = lab.assign(runner, a).unwrap();
-            lab.pass(STABLE_MS);
-            report_exit(&mut lab, runner, a, epoch, exit(1));
+            lab.advance_clock(STABLE_MS);
+            report_exit(&mut lab, runner, a, epoch, exit_with_code(1));
             assert_eq!(lab.state.runner(runner).unwrap().retry.as_ref().unwrap().attempts, 1);
-            lab.pass(BACKOFF_FIRST_MS);
+            lab.advance_clock(BACKOFF_FIRST_MS);
         }
         let epoch = lab.assign(runner, a).unwrap();
-        lab.pass(STABLE_MS - 1);
-        report_exit(&mut lab, runner, a, epoch, exit(1));
+        lab.advance_clock(STABLE_MS - 1);
+        report_exit(&mut lab, runner, a, epoch, exit_with_code(1));
         assert_eq!(lab.state.runner(runner).unwrap().retry.as_ref().unwrap().attempts, 2);
     }
 
     #[test]
     fn a_runner_that_a_person_ended_is_not_restarted() {
+        // "host_stopped" means that a person stopped all runners on the host. An unknown reason is also treated as a person's
+        // act, because a person might have wanted the runner to end.
         for reason in ["host_stopped", "killed", "something new"] {
-            let (mut lab, a, _) = lab();
-            let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
-            run(&mut lab, runner, a, Exit { signal: Some(15), reason: reason.into(), ..Exit::default() });
-            assert_eq!(shown(&lab, runner), (ShownState::Terminated, reason.into()));
+            let (mut lab, a, _) = lab_with_two_hosts();
+            let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
+            place_and_exit(
+                &mut lab,
+                runner,
+                a,
+                Exit { signal: Some(15), reason: reason.into(), ..Exit::default() },
+            );
+            assert_eq!(state_and_reason(&lab, runner), (ShownState::Terminated, reason.into()));
         }
-        let (mut lab, a, _) = lab();
-        let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
+        let (mut lab, a, _) = lab_with_two_hosts();
+        let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
         let epoch = lab.assign(runner, a).unwrap();
         lab.kill(&[runner], false).unwrap();
         // The command exits by itself before the kill reaches it.
-        report_exit(&mut lab, runner, a, epoch, exit(1));
-        assert_eq!(shown(&lab, runner).0, ShownState::Terminated);
+        report_exit(&mut lab, runner, a, epoch, exit_with_code(1));
+        assert_eq!(state_and_reason(&lab, runner).0, ShownState::Terminated);
         lab.restart(runner).unwrap();
-        run(&mut lab, runner, a, exit(1));
+        place_and_exit(&mut lab, runner, a, exit_with_code(1));
         lab.kill(&[runner], false).unwrap();
-        assert_eq!(shown(&lab, runner), (ShownState::Terminated, "killed".into()), "while it backs off");
+        assert_eq!(
+            state_and_reason(&lab, runner),
+            (ShownState::Terminated, "killed".into()),
+            "a kill during the back-off also ends the runner"
+        );
     }
 
     #[test]
     fn p8_leftovers_hold_the_restart_back_until_they_are_gone() {
-        let (mut lab, a, _) = lab();
-        let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
+        let (mut lab, a, _) = lab_with_two_hosts();
+        let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
         // Leftovers are processes of the runner that its host could not kill.
         let leftovers = vec!["12 sleep".to_owned()];
-        let epoch = run(&mut lab, runner, a, Exit { leftovers, ..exit(1) });
-        assert_eq!(shown(&lab, runner).0, ShownState::Terminated);
-        let mut gone = lab.observed(runner, epoch, 6, RunnerState::Terminated);
-        gone.exit = Some(exit(1));
-        lab.report(a, vec![gone.clone()]).unwrap();
-        assert_eq!(shown(&lab, runner), (ShownState::Pending, RESTART_BACKOFF.into()));
-        lab.report(a, vec![gone]).unwrap();
-        assert_eq!(lab.state.runner(runner).unwrap().restarts, 1, "once");
+        let epoch = place_and_exit(&mut lab, runner, a, Exit { leftovers, ..exit_with_code(1) });
+        assert_eq!(state_and_reason(&lab, runner).0, ShownState::Terminated);
+        let mut without_leftovers = lab.build_observation(runner, epoch, 6, RunnerState::Terminated);
+        without_leftovers.exit = Some(exit_with_code(1));
+        lab.report(a, vec![without_leftovers.clone()]).unwrap();
+        assert_eq!(state_and_reason(&lab, runner), (ShownState::Pending, RESTART_BACKOFF.into()));
+        lab.report(a, vec![without_leftovers]).unwrap();
+        assert_eq!(
+            lab.state.runner(runner).unwrap().restarts,
+            1,
+            "the repeated report causes no second restart"
+        );
     }
 
     #[test]
-    fn p15_a_record_that_was_closed_while_lost_is_not_started_again() {
-        let (mut lab, a, _) = lab();
-        let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
+    fn p15_a_runner_that_was_force_killed_on_an_unreachable_host_is_not_restarted() {
+        let (mut lab, a, _) = lab_with_two_hosts();
+        let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
         let epoch = lab.assign(runner, a).unwrap();
-        lab.unreachable(a).unwrap();
-        lab.kill(&[runner], true).unwrap();
-        assert_eq!(desired(&lab.state, a)[0].want, DesiredWant::Gone);
-        let mut ended = lab.observed(runner, epoch, 5, RunnerState::Terminated);
-        ended.exit = Some(exit(1));
+        lab.mark_unreachable(a).unwrap();
+        let force = true;
+        lab.kill(&[runner], force).unwrap();
+        // The desired set says what the host must do with each runner. `Gone` means that no process of the runner may remain.
+        assert_eq!(desired_set(&lab.state, a)[0].want, RequiredHostAction::Gone);
+        let mut ended = lab.build_observation(runner, epoch, 5, RunnerState::Terminated);
+        ended.exit = Some(exit_with_code(1));
         lab.report(a, vec![ended]).unwrap();
-        assert_eq!(shown(&lab, runner).0, ShownState::Failed);
+        assert_eq!(state_and_reason(&lab, runner).0, ShownState::Failed);
+        // `settled` means that the runner has ended and none of its processes is left.
         assert!(lab.state.runner(runner).unwrap().settled);
     }
 
     #[test]
     fn p9_a_fence_and_an_expired_lease_do_not_count_against_the_policy() {
-        let (mut lab, a, b) = lab();
-        let runner = lab.launch_policy(RestartPolicy::OnFailure).unwrap();
-        run(&mut lab, runner, a, exit(1));
-        lab.pass(1000);
+        let (mut lab, a, b) = lab_with_two_hosts();
+        let runner = lab.launch_with_policy(RestartPolicy::OnFailure).unwrap();
+        place_and_exit(&mut lab, runner, a, exit_with_code(1));
+        lab.advance_clock(1000);
         lab.assign(runner, a).unwrap();
-        lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
+        // To fence a host is to declare its runners dead, after the host has been silent long enough to have stopped them itself.
+        lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
         let epoch = lab.assign(runner, b).unwrap();
+        // A host kills a runner with this reason when it has been out of contact with the cluster for too long.
         let expired = Exit { signal: Some(9), reason: "lease_expired".into(), ..Exit::default() };
         report_exit(&mut lab, runner, b, epoch, expired);
         let record = lab.state.runner(runner).unwrap();
         let retry = record.retry.clone().unwrap();
         assert_eq!((retry.attempts, record.restarts_in_a_row()), (1, (2, None)));
-        lab.pass(1000);
+        lab.advance_clock(1000);
         lab.assign(runner, b).unwrap();
         let expected_reasons = [
             "on-failure: exited with 1; restart 1 of 3 in 1 s",
@@ -339,30 +378,31 @@ mod tests {
     }
 
     #[test]
-    fn the_quota_place_is_kept_and_asking_for_a_restart_ends_the_wait() {
-        let (mut lab, a, _) = lab();
-        let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
+    fn a_runner_in_back_off_keeps_its_place_in_the_quota_and_a_manual_restart_ends_the_back_off() {
+        let (mut lab, a, _) = lab_with_two_hosts();
+        let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
         let others = lab.launch("web", 2);
-        run(&mut lab, runner, a, exit(0));
+        place_and_exit(&mut lab, runner, a, exit_with_code(0));
+        // `admitted` means that the runner counts against the project's quota.
         assert!(lab.state.runner(runner).unwrap().admitted);
         assert!(!lab.state.runner(others[1]).unwrap().admitted);
-        assert_eq!(lab.state.backing_off(lab.state.now()).count(), 1);
+        assert_eq!(lab.state.runners_in_back_off(lab.state.now()).count(), 1);
         lab.restart(runner).unwrap();
-        assert_eq!(lab.state.backing_off(lab.state.now()).count(), 0);
-        assert_eq!(shown(&lab, runner), (ShownState::Pending, String::new()));
+        assert_eq!(lab.state.runners_in_back_off(lab.state.now()).count(), 0);
+        assert_eq!(state_and_reason(&lab, runner), (ShownState::Pending, String::new()));
         lab.assign(runner, a).unwrap();
     }
 
     #[test]
     fn p4_setting_the_clock_back_does_not_prolong_a_back_off() {
-        let (mut lab, a, _) = lab();
-        let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
-        lab.pass(365 * crate::DAY_MS);
-        run(&mut lab, runner, a, exit(0));
+        let (mut lab, a, _) = lab_with_two_hosts();
+        let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
+        lab.advance_clock(365 * crate::DAY_MS);
+        place_and_exit(&mut lab, runner, a, exit_with_code(0));
         let to = lab.state.now().minus(300 * crate::DAY_MS);
         lab.now = to;
-        lab.user(crate::Command::ResetClock(crate::command::ResetClock { to })).unwrap();
-        assert_eq!(lab.state.backing_off(to).count(), 0);
+        lab.apply_as_admin(crate::Command::ResetClock(crate::command::ResetClock { to })).unwrap();
+        assert_eq!(lab.state.runners_in_back_off(to).count(), 0);
         lab.assign(runner, a).unwrap();
     }
 }

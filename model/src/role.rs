@@ -1,5 +1,8 @@
-//! The roles of users, and the role that each command requires. A role applies to the whole cluster or to one project, and includes the
-//! lower roles.
+//! The roles of users, and the role that each command requires. A role applies to the whole cluster or to one project, and
+//! includes the lower roles.
+//!
+//! Many commands concern a *runner*, which is a program that the cluster runs on a host, or a *session*, which is a conversation
+//! of a coding agent. A *launch* is a request to start runners.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,36 +39,39 @@ impl UserRole {
     }
 }
 
-/// All roles of one person: one for the whole cluster, and one for each project.
+/// All roles of one user: at most one for the whole cluster, and at most one for each project.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Roles {
     pub global: Option<UserRole>,
     pub projects: BTreeMap<ProjectName, UserRole>,
 }
 
-static NONE: Roles = Roles { global: None, projects: BTreeMap::new() };
-static VIEWER: Roles = Roles::everywhere(UserRole::Viewer);
-/// The roles of a user whose row names none: the user who created the cluster, and the users and tokens of the first release.
-pub static ADMIN: Roles = Roles::everywhere(UserRole::Admin);
+static NO_ROLES: Roles = Roles { global: None, projects: BTreeMap::new() };
+static VIEWER: Roles = Roles::cluster_wide(UserRole::Viewer);
+/// The admin role for the whole cluster. It is also the default if the stored record of a user or of a join token (an invitation
+/// to the cluster) has no `roles`. That is the case for the user who created the cluster, and for all users and join tokens that
+/// Stratavore's first release created.
+pub static ADMIN: Roles = Roles::cluster_wide(UserRole::Admin);
 
 impl Roles {
     #[must_use]
-    pub const fn everywhere(role: UserRole) -> Self {
+    pub const fn cluster_wide(role: UserRole) -> Self {
         Self { global: Some(role), projects: BTreeMap::new() }
     }
 
-    /// The roles of an actor. A node is a viewer, because nodes query each other's status.
+    /// The roles of an actor, that is, of whoever sends a request. A node (one of the cluster's servers) is a viewer, because
+    /// nodes query each other's status.
     #[must_use]
     pub fn of<'a>(state: &'a State, actor: &Actor) -> &'a Self {
         match actor {
-            Actor::User(name) => state.user(name).map_or(&NONE, UserRecord::roles),
+            Actor::User(name) => state.user(name).map_or(&NO_ROLES, UserRecord::roles),
             Actor::Node(_) => &VIEWER,
-            Actor::Host(_) => &NONE,
+            Actor::Host(_) => &NO_ROLES,
             Actor::System => &ADMIN,
         }
     }
 
-    /// Whether the person has at least `role` in `project`, or for the whole cluster if `project` is `None`.
+    /// Whether the user has at least `role` in `project`, or for the whole cluster if `project` is `None`.
     #[must_use]
     pub fn has(&self, role: UserRole, project: Option<&ProjectName>) -> bool {
         self.global >= Some(role) || project.and_then(|project| self.projects.get(project)) >= Some(&role)
@@ -78,31 +84,35 @@ impl Roles {
 
     /// Whether these roles allow everything that `other` allows.
     #[must_use]
-    pub fn include(&self, other: &Self) -> bool {
+    pub fn allow_all_of(&self, other: &Self) -> bool {
         self.global >= other.global
             && other.projects.iter().all(|(project, role)| self.has(*role, Some(project)))
     }
 
-    /// Requires a role, as [`Self::has`] defines it.
+    /// Checks that the user has at least `role` in `project`, or for the whole cluster if `project` is `None`.
     ///
     /// # Errors
-    /// `not_allowed`, unless [`Self::has`].
+    /// Fails with the code `not_allowed` if the user lacks the role.
     pub fn require(&self, role: UserRole, project: Option<&ProjectName>) -> Result<(), Rejected> {
         if self.has(role, project) {
             return Ok(());
         }
-        Err(self.refusal(
+        Err(self.missing_role_error(
             role,
             &project
                 .map_or_else(|| " for the whole cluster".into(), |project| format!(" in project {project}")),
         ))
     }
 
-    /// The refusal for a missing role. `place` is the text after the role's name, such as " in project web".
+    /// Builds the error for a missing role. `scope_text` follows the role's name in the message; an example is " in project web".
     #[must_use]
-    pub fn refusal(&self, role: UserRole, place: &str) -> Rejected {
-        let message = format!("that needs the role {}{place}; yours: {self}", role.as_str());
-        Rejected::new(Code::NotAllowed, message, "ask an admin for it; `stratavore users` lists them")
+    pub fn missing_role_error(&self, role: UserRole, scope_text: &str) -> Rejected {
+        let message = format!("that needs the role {}{scope_text}; yours: {self}", role.as_str());
+        Rejected::new(
+            Code::NotAllowed,
+            message,
+            "ask an admin for the role; run `stratavore users` to see who the admins are",
+        )
     }
 }
 
@@ -119,52 +129,63 @@ impl fmt::Display for Roles {
 impl UserRecord {
     #[must_use]
     pub fn roles(&self) -> &Roles {
-        if self.removed { &NONE } else { self.roles.as_deref().unwrap_or(&ADMIN) }
+        if self.removed { &NO_ROLES } else { self.roles.as_deref().unwrap_or(&ADMIN) }
     }
 
-    /// Whether this person can still connect with a certificate: a restore may have revoked the keys of a user that is in the backup.
+    /// Whether this user still has a certificate with which to connect. A user who was not removed can still lack one, because
+    /// restoring the cluster from a backup can revoke the user's keys. Keys with `bearer` set do not count: they stand for
+    /// secrets such as API tokens, not for certificates.
     #[must_use]
-    pub fn is_present(&self, state: &State) -> bool {
+    pub fn can_connect(&self, state: &State) -> bool {
         !self.removed
             && state.keys_of(&Actor::User(self.name.clone())).any(|key| !key.removed && key.bearer.is_none())
     }
 }
 
-/// Checks that the actor's roles allow the command; a command that is not listed requires admin. The API checks this too, but by the time
-/// the entry is applied, a name may refer to another runner or a role may have been taken away.
+/// Checks that the actor's roles allow the command. A command that is not listed below requires the admin role for the whole
+/// cluster. Actors other than users are not checked here.
+///
+/// The API checks roles too, before it proposes the command. This second check runs when the command is applied, because by then
+/// a name in the command might refer to another runner, or the user might have lost a role.
 pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(), Rejected> {
     use UserRole::{Admin, Developer, Operator};
     let roles = Roles::of(state, actor);
     if !matches!(actor, Actor::User(_)) || roles.has(Admin, None) {
         return Ok(());
     }
-    // If the runner does not exist, the command itself refuses.
+    // If a command's target does not exist, the check passes, and the command itself reports the error.
     let require_for_runner = |role, name: &str| {
         resolve_runner(state, name).map_or(Ok(()), |runner| roles.require(role, Some(&runner.project)))
     };
     let require_for_session =
         |id| state.session(id).map_or(Ok(()), |session| roles.require(Developer, Some(&session.project)));
-    // A raised priority needs an operator, and so does an exemption from quotas and budgets. `spec.god` holds the reason for such an
-    // exemption, and is empty for ordinary runners.
+    // A priority above 0 requires the operator role, and so does an exemption from quotas and budgets. `spec.god` holds the
+    // reason for such an exemption, which the user gives with `--god`. It is empty for ordinary runners.
     let require_for_launch = |launch: &Launch| match launch.spec.priority {
         ..=0 if launch.spec.god.is_empty() => roles.require(Developer, Some(&launch.project)),
         _ => roles.require(Operator, None),
     };
     let require_for_budget =
-        |scope| roles.require(Operator, crate::spending::project_of(state, scope).as_ref());
+        |scope| roles.require(Operator, crate::spending::project_of_scope(state, scope).as_ref());
     match command {
+        // `UseTerminal` only records an access that a node has already allowed. `RegisterKey` renews the sender's own key.
         Command::UseTerminal(_) | Command::RegisterKey(_) => Ok(()),
-        // A secret without a project is the person's own.
+        // A secret without a project is the user's personal secret.
         Command::SetSecret(secret) if secret.project.is_none() => Ok(()),
-        // Anybody may create a link that admits a browser of their own, and revoke their own links and browsers.
+        // A bearer is a secret that is used instead of a certificate. A bearer without roles is a one-time login link: opening it
+        // in a browser (`AdmitDevice`) logs that browser in as the link's creator. Every user is allowed to create and use such
+        // links, and to revoke their own bearers.
         Command::CreateBearer(link) if link.roles.is_none() => Ok(()),
         Command::AdmitDevice(_) => Ok(()),
-        Command::RevokeBearer(own) if state.key(&own.key).is_some_and(|key| key.identity == *actor) => Ok(()),
+        Command::RevokeBearer(target) if state.key(&target.key).is_some_and(|key| key.identity == *actor) => {
+            Ok(())
+        }
         Command::Launch(launch) => require_for_launch(launch),
         Command::CreateSchedule(schedule) => require_for_launch(&schedule.launch),
         Command::RemoveSchedule(target) => {
             state.schedule(&target.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
+        // Coding agents ask questions, such as whether they may use a tool. A policy is a rule that answers them automatically.
         Command::AnswerQuestion(answer) => {
             state.question(&answer.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
@@ -172,17 +193,21 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RemovePolicy(target) => {
             state.policy(&target.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
         }
-        Command::AddChannel(_) if !roles.has_in_any_project(Developer) => Err(roles.refusal(Developer, "")),
-        // What a notification channel may receive is checked at each delivery, against the owner's roles at that time.
+        // A channel is a destination for a user's notifications.
+        Command::AddChannel(_) if !roles.has_in_any_project(Developer) => {
+            Err(roles.missing_role_error(Developer, ""))
+        }
+        // Which events a notification channel is allowed to receive is checked at each delivery, against the roles
+        // that its owner has at that time.
         Command::AddChannel(_) => Ok(()),
         Command::RemoveChannel(target) if *actor == Actor::User(target.owner.clone()) => Ok(()),
-        // A larger weight in scheduling comes at the expense of the other projects.
+        // The weight sets the project's share of the hosts, so changing it affects all other projects.
         Command::UpdateProject(update) if update.weight.is_some() => roles.require(Operator, None),
         Command::CreateProject(_) | Command::SetSecret(_) => roles.require(Developer, command.project()),
         Command::Kill(kill) => match &kill.selector {
             Selector::Runners(names) => names.iter().try_for_each(|name| require_for_runner(Developer, name)),
             Selector::Project(project) => roles.require(Developer, Some(project)),
-            // The command itself then selects only the runners that the person may end.
+            // The command itself then selects only the runners that the user is allowed to kill.
             Selector::All => Ok(()),
         },
         Command::Restart(restart) => match resolve_runner(state, &restart.runner) {
@@ -191,11 +216,14 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         },
         Command::MoveSession(target) => require_for_session(target.session),
         Command::DeleteSession(target) => require_for_session(target.session),
-        Command::AdoptSession(found) => require_for_session(found.session.id)
-            .and_then(|()| roles.require(Developer, Some(&found.session.project))),
+        // This copies a session's record from the session store, where the nodes keep the conversations, into the replicated
+        // state. The state lacks the record if, for example, the session was imported. If the state already has the record, the
+        // role is needed both in the session's current project and in the project that the copied record names.
+        Command::AdoptSession(adopt) => require_for_session(adopt.session.id)
+            .and_then(|()| roles.require(Developer, Some(&adopt.session.project))),
         Command::SetBudget(set) => require_for_budget(&set.scope),
         Command::ResetBudget(reset) => require_for_budget(&reset.scope),
-        Command::DeclareRunnerDead(dead) => require_for_runner(Operator, &dead.runner),
+        Command::DeclareRunnerDead(target) => require_for_runner(Operator, &target.runner),
         Command::SetQuota(_) | Command::UpdateProject(_) => roles.require(Operator, command.project()),
         Command::SetResourceQuotas(_) => roles.require(Operator, command.project()),
         Command::AdoptRunner(_)
@@ -207,6 +235,8 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         | Command::DeclareHostDead(_)
         | Command::SetMaintenance(_) => roles.require(Operator, None),
         Command::RemoveProject(_) => roles.require(Admin, command.project()),
+        // A project's admin is allowed to set roles in that project, if the target user's other roles stay unchanged
+        // (`keeps_others`).
         Command::SetRoles(set) if set.keeps_others && !set.projects.is_empty() => {
             set.projects.iter().try_for_each(|project| roles.require(Admin, Some(project)))
         }

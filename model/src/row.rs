@@ -9,7 +9,7 @@ use crate::channel::ChannelRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
-use crate::history::HistoryRecord;
+use crate::history::ExportRecord;
 use crate::host::HostRecord;
 use crate::id::{EventId, HostId, NodeId, ProjectName, RunnerId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
@@ -22,7 +22,7 @@ use crate::session::SessionRecord;
 use crate::spending::Spending;
 use crate::token::TokenRecord;
 
-/// The tables of replicated state. The numbers are stored: append only, never renumber.
+/// The tables of replicated state. Their numbers are stored on disk, so a table's number must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[repr(u8)]
 pub enum Table {
@@ -32,24 +32,27 @@ pub enum Table {
     Node = 3,
     User = 4,
     Host = 5,
-    /// The registered keys of nodes, hosts and users.
+    /// The registered public keys of nodes, hosts and users.
     Key = 6,
-    /// Join tokens.
+    /// Join tokens: the secrets with which a new node, host or user joins the cluster.
     Token = 7,
     Project = 8,
+    /// Runners: the commands that the cluster runs on its hosts.
     Runner = 9,
     /// Remembered requests, so that a retry is not applied twice.
     Dedup = 10,
-    /// Runs of consecutive events in the event log.
+    /// The event log, divided into segments of consecutive events.
     Segment = 11,
-    /// How far the events have been exported.
+    /// How far the event log has been exported to external systems, such as Postgres.
     History = 12,
+    /// Sessions: the conversations of coding agents, such as Claude Code.
     Session = 13,
     Secret = 14,
+    /// Schedules that start runners at a later time, once or repeatedly.
     Schedule = 15,
     /// What sessions spend at AI model providers, with budgets and prices.
     Spending = 16,
-    /// Questions of AI agents to people.
+    /// Questions that coding agents ask people.
     Question = 100,
     /// Rules that answer such questions automatically.
     Policy = 101,
@@ -81,13 +84,13 @@ impl Table {
         Self::Channel,
     ];
 
-    /// The stored number.
+    /// The number under which this table is stored.
     #[must_use]
     pub const fn number(self) -> u8 {
         self as u8
     }
 
-    /// The table of a stored number.
+    /// The table with this number, if there is one.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|table| table.number() == number)
@@ -102,17 +105,18 @@ pub enum RowKey {
     Node(NodeId),
     User(UserName),
     Host(HostId),
+    /// A public key is identified by its hash.
     Key(SpkiHash),
     Token(TokenId),
     Project(ProjectName),
     Runner(RunnerId),
     /// A request is identified by its id and its sender.
     Dedup(Uuid, Actor),
-    /// A segment (a run of consecutive events) is identified by its first event.
+    /// A segment of the event log is identified by its first event.
     Segment(EventId),
     History,
     Session(Uuid),
-    /// A secret is identified by its owner and its name.
+    /// A secret is identified by its holder (a user or a project) and its name.
     Secret(String, String),
     Schedule(String),
     Spending(String),
@@ -122,7 +126,7 @@ pub enum RowKey {
 }
 
 impl RowKey {
-    /// The table it is in.
+    /// The table that this key belongs to.
     #[must_use]
     pub const fn table(&self) -> Table {
         match self {
@@ -148,7 +152,7 @@ impl RowKey {
         }
     }
 
-    /// The key as bytes, which are unique within the table and sort like the key.
+    /// Encodes the key as bytes. Within one table, different keys have different encodings, which sort in the order of the keys.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         match self {
@@ -165,8 +169,10 @@ impl RowKey {
             Self::Token(id) => id.as_str().as_bytes().to_vec(),
             Self::Project(name) => name.as_str().as_bytes().to_vec(),
             Self::Runner(id) => id.as_str().as_bytes().to_vec(),
-            // The id has a fixed length, so the pair is unambiguous.
+            // The id has a fixed length, so no separator is needed.
             Self::Dedup(id, actor) => [id.as_bytes().as_slice(), actor.to_string().as_bytes()].concat(),
+            // An event id consists of the cluster's incarnation (a counter that each recovery raises), the Raft log index, and
+            // the event's position within that log entry.
             Self::Segment(first) => [
                 first.incarnation.to_be_bytes().as_slice(),
                 &first.index.to_be_bytes(),
@@ -177,8 +183,8 @@ impl RowKey {
     }
 }
 
-/// One row of replicated state. Large rows are behind an `Arc`, because the state, the pending disk write and the transaction's undo log
-/// all hold a changed row.
+/// One row of replicated state. Large rows are behind an `Arc` to avoid copies: a changed row is shared by the in-memory state,
+/// the pending disk write, and the list of changes with which a transaction can be rolled back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Row {
     Cluster(Arc<ClusterRecord>),
@@ -192,7 +198,7 @@ pub enum Row {
     Runner(Arc<RunnerRecord>),
     Dedup(Arc<DedupRecord>),
     Segment(SegmentRecord),
-    History(Arc<HistoryRecord>),
+    History(Arc<ExportRecord>),
     Session(Arc<SessionRecord>),
     Secret(Arc<SecretRecord>),
     Schedule(Arc<ScheduleRecord>),
@@ -229,7 +235,7 @@ impl Row {
         }
     }
 
-    /// The table it is in.
+    /// The table that this row belongs to.
     #[must_use]
     pub fn table(&self) -> Table {
         self.key().table()
@@ -255,7 +261,7 @@ from_record! {
     Project ProjectRecord,
     Runner RunnerRecord,
     Dedup DedupRecord,
-    History HistoryRecord,
+    History ExportRecord,
     Session SessionRecord,
     Secret SecretRecord,
     Schedule ScheduleRecord,

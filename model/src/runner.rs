@@ -1,12 +1,18 @@
-//! The row of a runner in the replicated state. A runner is one command that the cluster runs, under one id through all its restarts.
+//! The row of a runner in the replicated state. A *runner* is one command that the cluster runs. It keeps its id through all its
+//! restarts.
 //!
+//! - A *launch* is a request to create one or more runners. A runner is *pending* until it is *placed*, which means assigned to a
+//!   host.
 //! - An *epoch* is one start of a runner.
-//! - A runner is *lost* while the cluster cannot tell whether it runs.
-//! - A *shim* is the process on a host that supervises one runner and kills it at its deadline.
-//! - A runner's *hold* is how long it may keep running while its host has no contact with the leader.
-//! - A *recovery* is a restore from a backup or a forced recovery of a lost quorum. Both can lose the newest log entries. Each recovery
-//!   raises a number, the cluster's *incarnation*.
-//! - A *parked* session has released its host, and resumes later.
+//! - A runner is *lost* while the cluster cannot tell whether it is running.
+//! - A host renews its *lease* with the leader regularly, to show that it is alive.
+//! - A runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader.
+//! - A *shim* is the process on a host that supervises one runner.
+//! - A *session* is a conversation of a coding agent, such as Claude Code, that runs as a runner. A *parked* session has been
+//!   stopped to release its host, and resumes later.
+//! - A *recovery* is either a restore from a backup, or forcing the surviving nodes to go on without a quorum. Both can
+//!   lose the newest Raft log entries. Each recovery raises a number, the cluster's *incarnation*.
+//! - The *cluster version* selects the set of features that all nodes have agreed to use.
 
 mod state;
 
@@ -17,7 +23,7 @@ use uuid::Uuid;
 
 pub use self::state::{RunnerState, ShownState};
 use crate::constraints::Constraints;
-use crate::host::{Fence, Labels};
+use crate::host::{KillMechanism, Labels};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::isolation::Isolation;
@@ -26,17 +32,17 @@ use crate::restart::{LastStart, Retry};
 use crate::session::SessionSpec;
 use crate::time::Millis;
 
-/// What becomes of a runner whose host lost contact (rule P9 in docs/protocol.md).
+/// What happens to a runner when its host loses contact with the leader (rule P9 in docs/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub enum OnDisconnect {
-    /// It runs on, and is never replaced.
+    /// The runner keeps running, and is never started on another host.
     #[default]
     Keep,
-    /// It stops after its hold, and may then start elsewhere.
+    /// The runner is stopped when its hold has passed, and can then be started on another host.
     Stop,
 }
 
-/// What becomes of a runner whose own command exited.
+/// Whether a runner is restarted after its command has exited by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub enum RestartPolicy {
     #[default]
@@ -46,7 +52,7 @@ pub enum RestartPolicy {
 }
 
 impl RestartPolicy {
-    /// As it is typed and shown.
+    /// Returns the name that the CLI accepts and shows.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -57,58 +63,60 @@ impl RestartPolicy {
     }
 }
 
-/// What the launch requested. It normally stays the same for the life of the runner.
+/// The settings that the launch requested. They normally stay the same for the life of the runner.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct RunnerSpec {
-    /// The command line. If it is empty in a launch, the project's command is used; if that is empty too, the host's `$SHELL` runs.
+    /// The command line. If it is empty in a launch, the project's command is used. If that is empty too, the host's `$SHELL`
+    /// runs.
     pub command: Vec<String>,
     /// Environment variables in the order given. If a name occurs twice, the host uses the last value.
     pub env: Vec<(String, String)>,
     /// The working directory. If it is empty in a launch, the project's path is used.
     pub workdir: String,
     pub tty: bool,
-    /// How many units of the host's capacity it takes. A launch with 0 gets 1.
+    /// How many units of the host's capacity the runner takes. If the launch requests 0, this is set to 1.
     pub slots: u32,
     /// Thousandths of a core; 0 means no reservation and no limit.
     pub cpu_milli: u32,
-    /// 0 = no reservation, no limit.
+    /// 0 means no reservation and no limit.
     pub memory_bytes: u64,
-    /// Labels its host must carry.
+    /// The labels that the runner's host must have.
     pub labels: Labels,
-    /// Name or id of the only host it may run on; empty = any. Resolved into [`RunnerRecord::pinned`].
+    /// The name or id of the only host on which the runner is allowed to run, or empty for any host. [`RunnerRecord::pinned`]
+    /// holds the id of that host.
     pub host: String,
     pub on_disconnect: OnDisconnect,
     /// The hold; 0 means the cluster's default.
     pub hold_ms: u64,
     pub restart: RestartPolicy,
-    /// The size that its terminal starts with; 0 = the host's default.
+    /// The initial size of the terminal, in rows and columns; 0 means the host's default.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub rows: u32,
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub cols: u32,
-    /// The coding-agent session that it starts or resumes; `None` for a plain command.
+    /// The session that the runner starts or resumes; `None` for a plain command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<Box<SessionSpec>>,
-    /// For a runner without a terminal: its standard input is closed from the start.
+    /// Whether standard input is closed from the start. This applies only to a runner without a terminal.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub no_stdin: bool,
-    /// Higher ones start first; see [`crate::queue`].
+    /// Runners with a higher priority start first; see [`crate::queue`].
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub priority: i32,
-    /// The runners of its launch are placed all at once, or not at all.
+    /// Whether the runners of this launch must all be placed at the same time.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub together: bool,
-    /// Time limit of each start, from its placement; 0 = no limit.
+    /// The time limit for each start, counted from when the runner is placed; 0 means no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_runtime_ms: u64,
-    /// An operator's reason for exempting the runner from quotas and budgets (`--god`); empty if it is not exempt. Its usage still counts
-    /// towards them.
+    /// The text of the option `--god`: an operator's reason for letting the runner exceed quotas and budgets. It is empty for an
+    /// ordinary runner. The runner's usage still counts towards the quotas and budgets.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub god: String,
     /// Further requirements and preferences for the choice of its host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Arc<Constraints>>,
-    /// The limit on model tokens of each new session over its whole life; 0 = none.
+    /// The most language-model tokens that each new session is allowed to use in total; 0 means no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub token_limit: u64,
     /// The content of the project's `.stratavore.yaml` at the launch.
@@ -117,7 +125,8 @@ pub struct RunnerSpec {
     /// Which Unix user it runs as.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub isolation: Isolation,
-    /// The runner that asked for this launch, if one did. The node sets it, not the caller.
+    /// The runner that requested this launch, if the request came from a runner. The node fills this in; the client cannot set
+    /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<Box<crate::Parent>>,
 }
@@ -127,16 +136,17 @@ pub struct RunnerSpec {
 pub struct Exit {
     pub code: Option<i32>,
     pub signal: Option<i32>,
-    /// exited, signaled, killed, start_failed, workdir_missing, program_missing, host_stopped, host_rebooted, …
+    /// A code such as `exited`, `signaled`, `killed`, `start_failed`, `workdir_missing`, `program_missing`, `host_stopped` or
+    /// `host_rebooted`.
     pub reason: String,
     pub core_dumped: bool,
     pub oom_killed: bool,
     pub user_cpu_ms: u64,
     pub system_cpu_ms: u64,
     pub max_rss_bytes: u64,
-    /// Processes of the tree that could not be ended; they block a restart (rule P15).
+    /// The runner's processes that could not be killed. While any remain, the runner is not restarted (rule P15).
     pub leftovers: Vec<String>,
-    /// Why the command did not start, for people. Empty before cluster version 6.
+    /// A human-readable explanation of why the command did not start. Empty before cluster version 6.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
@@ -151,21 +161,23 @@ pub enum Want {
     },
 }
 
-/// Why a placed runner is shown as lost. Being lost does not change its state or end its epoch (rule P15).
+/// Why a placed runner is shown as lost. Being lost does not change the runner's `RunnerState` or end its epoch (rule P15).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub enum Lost {
+pub enum LostReason {
     /// Its host no longer renews its lease (rule P7).
     HostUnreachable,
-    /// Its host had received its placement, but left it out of the list of runners that it sent on connecting (rule P14).
+    /// Its host had been told to run it, but the list of runners that the host sent on reconnecting does not include it (rule
+    /// P14).
     NotListed,
-    /// Its host has a new boot id. That does not prove the runner's end yet, since it may come from a clone of the machine (rule P8).
+    /// Its host reports a new kernel boot id. That does not yet prove that the runner has ended, because the report might come
+    /// from a clone of the machine (rule P8).
     HostRebooted,
     /// Its host was removed, and its hold has not passed yet (rule P18).
     HostRemoved,
 }
 
-impl Lost {
-    /// As written in the `reason` of a runner.
+impl LostReason {
+    /// Returns the text for [`RunnerRecord::reason`].
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -177,14 +189,15 @@ impl Lost {
     }
 }
 
-/// Place in the queue: the log index and ordinal at which the runner became pending.
+/// A runner's place in the queue of pending runners. `index` is the index of the Raft log entry that made the runner pending, and
+/// `ordinal` orders the runners of the same entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub struct QueuePlace {
     pub index: u64,
     pub ordinal: u32,
 }
 
-/// Reason of a pending runner that waits for its project's quota.
+/// The [`RunnerRecord::reason`] of a pending runner that waits because its project has reached a quota.
 pub const QUOTA_REACHED: &str = "quota_reached";
 
 /// A runner.
@@ -196,32 +209,35 @@ pub struct RunnerRecord {
     pub spec: Arc<RunnerSpec>,
     pub state: RunnerState,
     /// Set only while the runner is placed on a host.
-    pub lost: Option<Lost>,
+    pub lost: Option<LostReason>,
     pub want: Want,
     /// Whether the runner becomes pending again once it has ended and none of its processes is left.
     pub restart_wanted: bool,
-    /// Whether it counts against its project's `max_runners`. It is false while the runner waits for that quota, and after it has ended.
+    /// Whether the runner counts against its project's quota `max_runners`. This is false while the runner waits for room in that
+    /// quota, and after the runner has ended.
     pub admitted: bool,
     pub queued: QueuePlace,
     /// The current epoch (rule P2), or `None` while the runner is pending.
     pub epoch: Option<Epoch>,
-    /// None while pending, and when it ended without ever being placed.
+    /// `None` while the runner is pending, and if it ended without ever being placed.
     pub host: Option<HostId>,
-    /// The policy in force, which was fixed at its placement (rule P9). It is `keep` while pending, and also if `stop` was requested but
-    /// the host cannot guarantee to kill the runner (rule P11).
+    /// The policy in effect, which can differ from the one requested in `spec`. It is chosen when the runner is placed (rule P9),
+    /// and is `Keep` while the runner is pending. It is also `Keep` if `Stop` was requested but the host cannot guarantee to kill
+    /// the runner (rule P11).
     pub on_disconnect: OnDisconnect,
-    /// The hold that was fixed at its placement (rule P9), or 0 while it is pending.
+    /// The hold, which is chosen when the runner is placed (rule P9). It is 0 while the runner is pending.
     pub hold_ms: u64,
-    /// The only host it may run on.
+    /// The only host on which the runner is allowed to run.
     pub pinned: Option<HostId>,
-    /// The number of the newest report that was applied in this epoch. The shim numbers its reports from 1 (rule P15).
+    /// The shim numbers its reports about the runner from 1. This is the number of the newest report that was applied in this
+    /// epoch (rule P15).
     pub rev: u64,
     /// 0 until started.
     pub pid: u32,
-    /// The mechanism by which its host kills all of its processes.
-    pub fence: Fence,
+    /// Here a *fence* is the cgroup or PID namespace with which the host kills all of the runner's processes.
+    pub fence: KillMechanism,
     pub exit: Option<Arc<Exit>>,
-    /// Why it is in its state; empty when nothing needs saying.
+    /// Why the runner is in its current state, or empty if no explanation is needed.
     pub reason: String,
     pub created_at: Millis,
     /// When it started, by the host's clock.
@@ -229,25 +245,28 @@ pub struct RunnerRecord {
     /// When it ended, by the cluster's clock.
     pub ended_at: Option<Millis>,
     pub created_by: Actor,
-    /// The launch's request id, kept as long as the row (rule P25).
+    /// The request id of the launch. It lets the cluster recognise a repeated request for as long as this row exists (rule P25).
     pub request_id: Option<Uuid>,
     /// Its index among the runners of its launch.
     pub ordinal: u32,
     /// The request that last asked to stop or restart it.
     pub stop_request_id: Option<Uuid>,
     pub restarts: u32,
-    /// False only if the runner has ended without proof that all its processes are gone. Until that is proven, it takes capacity on its
-    /// host and cannot be restarted (rule P8).
+    /// False only if the runner has ended without proof that all its processes are gone. Until that is proven, it takes capacity
+    /// on its host and cannot be restarted (rule P8).
     pub settled: bool,
-    /// The state of its automatic restarts. Set for a runner that has a restart policy or was restarted automatically. This and the
-    /// following fields are not serialized when absent, so that the hash of older rows stays the same (rule P22).
+    /// The state of the runner's automatic restarts. It is set if the runner has a restart policy or was restarted automatically.
+    ///
+    /// This field and the following ones are not serialized when they are empty, so that rows written before the fields existed
+    /// keep their hash (rule P22).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// The cluster's incarnation when the runner was launched or last placed (rule P30). It is `None`
+    /// The cluster's incarnation, recorded at the launch and overwritten each time the runner is placed (rule P30). It is `None`
     /// for a runner that the cluster only learned of from a host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub launched_in: Option<u64>,
-    /// Its ended starts, newest last, at most [`crate::restart::EARLIER_STARTS_MAX`]. Empty before cluster version 6.
+    /// The runner's earlier starts, the newest last. At most [`crate::restart::EARLIER_STARTS_MAX`] are kept. Empty before
+    /// cluster version 6.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<LastStart>,
     /// Empty before cluster version 6.
@@ -255,26 +274,30 @@ pub struct RunnerRecord {
     pub marks: Marks,
 }
 
-/// Extra facts about the current start of a runner, most of which decide what happens when it ends.
+/// Extra facts about the current start of a runner. Most of them affect what happens when that start ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Marks {
-    /// It was asked to stop in order to continue on another host. If its command exits by itself first, that counts as a normal exit.
+    /// Whether the runner was asked to stop in order to continue on another host. If its command exits by itself before the stop
+    /// takes effect, that counts as a normal exit.
     pub moves: bool,
-    /// The incarnation in which it was killed, if some host had not reported its runners since the recovery. Should that host have the
-    /// runner, it must stop it (rule P30).
+    /// The incarnation in which a user killed the runner. It is set only if, at that time, some host had not reported its runners
+    /// since the last recovery. The log entries that the recovery lost might have placed the runner on such a host. If that host
+    /// turns out to be running it, the host is told to stop it (rule P30).
     pub killed_in: Option<u64>,
-    /// Set if it ran under an earlier boot of its host. It counts as ended only once that boot has been silent for the hold (rule P8).
+    /// Set if the host has reported a new boot id since the runner started. The runner counts as ended only after no lease
+    /// renewal has come from the earlier boot for the length of the hold (rule P8).
     pub boot: Option<EarlierBoot>,
-    /// When its `max_runtime_ms` is over.
+    /// The time at which the runner reaches its `max_runtime_ms`.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub deadline: Option<Millis>,
-    /// It was asked to stop because its deadline passed.
+    /// Whether the runner was asked to stop because `deadline` had passed.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub overdue: bool,
-    /// The CPU and memory that it gets under a quota, if its launch requested no amount.
+    /// The runner's share of the CPU and memory that quotas allow. It is the runner's limit for a resource if a quota covers that
+    /// resource and the launch requested no amount of it.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub share: crate::quota::Share,
-    /// Set if it was told to release its host and resume later.
+    /// Set if the runner was asked to stop in order to park its session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked: Option<Parked>,
     /// For a pending runner: the host on which sessions were parked to make room for it.
@@ -290,12 +313,14 @@ impl Marks {
     }
 }
 
-/// A boot of a host that was followed by another boot id, through a reboot or a clone of the machine.
+/// An earlier boot of a host. The host has since reported a different boot id, because the machine was rebooted or cloned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct EarlierBoot {
-    /// Identifies that boot's lease. The boot counts as over if no renewal of this lease arrives for the length of the hold.
+    /// Identifies the lease that the host had during the earlier boot; it is unrelated to the runner's epoch. That boot counts as
+    /// over if no renewal of this lease arrives for the length of the hold.
     pub host_epoch: Epoch,
-    /// By how much the holds of that boot's runners may have been extended for maintenance of the cluster (rule P13).
+    /// The most time by which the host might have *widened* (extended) its runners' holds during the earlier boot. Holds are
+    /// widened when an operator announces that the cluster's nodes will be down for maintenance (rule P13).
     pub widened_ms: u64,
 }
 
@@ -305,7 +330,8 @@ impl RunnerRecord {
         self.created_by == Actor::System && self.spec.command.is_empty()
     }
 
-    /// The state that people see: lost takes precedence over a stop request, which takes precedence over the last report.
+    /// Returns the state that is shown to people. For a placed runner, being lost takes precedence over a request to stop, and
+    /// both take precedence over the state that the shim last reported.
     #[must_use]
     pub const fn shown_state(&self) -> ShownState {
         match (self.state, self.lost, self.want) {
@@ -326,9 +352,10 @@ impl RunnerRecord {
         !self.state.is_ended()
     }
 
-    /// The host whose capacity the runner uses: it is placed there, or has ended there without proof that its processes are gone.
+    /// Returns the host whose capacity the runner uses. The runner is either placed on that host, or has ended there without
+    /// proof that its processes are gone.
     #[must_use]
-    pub const fn occupies(&self) -> Option<HostId> {
+    pub const fn occupied_host(&self) -> Option<HostId> {
         if self.state.is_placed() || !self.settled { self.host } else { None }
     }
 }

@@ -1,5 +1,8 @@
-//! Schedules: launches that happen at a later time, once or repeatedly. This crate has no calendar, so a node computes each due time and
-//! puts it in the log entry.
+//! Schedules: launches that happen at a later time, once or repeatedly. A launch starts one or more *runners*, the commands that
+//! the cluster runs on its hosts.
+//!
+//! This crate does not evaluate cron expressions or time zones. Instead, a node computes when a schedule fires next, and puts
+//! that time in the Raft log entry that creates or fires the schedule.
 
 use serde::Serialize;
 
@@ -9,36 +12,38 @@ use crate::identity::Actor;
 use crate::runner::RunnerSpec;
 use crate::time::Millis;
 
-/// The most schedules in a cluster. It is limited because the leader checks each one every second.
+/// The most schedules in a cluster. The number is limited because the leader checks every schedule once a second.
 pub const SCHEDULES_MAX: usize = 1000;
 
-/// A schedule.
+/// A schedule, as it is stored in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ScheduleRecord {
     pub id: String,
     pub project: ProjectName,
     /// How many runners each launch starts.
     pub count: u32,
+    /// The name for the launched runners. If there are several, they are called `<name>-<n>`; without a name, `<project>-<n>`.
     pub name: Option<RunnerName>,
     /// What to run. The project's defaults are not included; they are applied when the schedule fires.
     pub spec: RunnerSpec,
-    /// Whether a launch is refused, instead of queued, when quota or capacity is missing.
+    /// Whether a launch is refused, instead of queued, when a quota is reached or no host has room.
     pub no_queue: bool,
     pub created_by: Actor,
     /// A cron expression, or empty for a schedule that fires once.
     pub cron: String,
     pub time_zone: String,
-    /// When it fires next. It is `None` if the final occurrence launched nothing; the schedule is then kept to show why.
+    /// When the schedule fires next. A schedule is normally deleted after it has fired for the last time. If that last launch was
+    /// skipped, the schedule is kept with `None` here, so that users can read the reason in `skipped`.
     pub next_at: Option<Millis>,
-    /// The runners of its last launch.
+    /// The runners of the most recent launch.
     pub runners: Vec<RunnerId>,
-    /// Why it launched nothing the last time; else empty.
+    /// The reason why nothing was launched when the schedule last fired. It is empty if the launch succeeded.
     pub skipped: String,
 }
 
 impl ScheduleRecord {
-    /// The command that launches the schedule's runners, which get these ids.
-    pub(crate) fn launch(&self, ids: Vec<RunnerId>) -> Launch {
+    /// Builds the `Launch` request for this schedule. The new runners get the given `ids`.
+    pub(crate) fn to_launch(&self, ids: Vec<RunnerId>) -> Launch {
         Launch {
             project: self.project.clone(),
             ids,

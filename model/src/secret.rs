@@ -1,4 +1,5 @@
-//! Secrets: environment variables given to the runners of one person or one project.
+//! Secrets are environment variables that the cluster stores for one person or one project, and sets for that person's or
+//! project's runners. A runner is a command that the cluster runs on a host.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::time::Millis;
 /// A secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SecretRecord {
-    /// The owner, in the form that [`holder`] returns.
+    /// The person or project that the secret belongs to, in the form that [`holder_key`] returns.
     pub holder: String,
     /// The name of the environment variable.
     pub name: String,
@@ -21,17 +22,25 @@ pub struct SecretRecord {
     pub set_at: Millis,
 }
 
-/// The owner of a secret: the project if one is named, else the person.
+/// Returns the key under which secrets are stored: that of `project` if one is given, and otherwise that of `person`.
 #[must_use]
-pub fn holder(person: &Actor, project: Option<&ProjectName>) -> String {
+pub fn holder_key(person: &Actor, project: Option<&ProjectName>) -> String {
     project.map_or_else(|| person.to_string(), |project| format!("project:{project}"))
 }
 
-/// The secrets that a person's runner in a project gets, by name. The person's take precedence over the project's.
+/// Returns the names and values of the secrets for a runner that `person` starts in `project`. If the person and the project have
+/// a secret of the same name, the person's secret wins.
 #[must_use]
-pub fn variables(state: &State, person: &Actor, project: &ProjectName) -> BTreeMap<String, String> {
-    // The person's secrets come last, so they overwrite the project's in the map.
-    let all = state.secrets_of(holder(person, Some(project))).chain(state.secrets_of(holder(person, None)));
-    all.map(|secret| (secret.name.clone(), String::from_utf8_lossy(secret.secret_value.reveal()).into()))
+pub fn variables_for_runner(
+    state: &State,
+    person: &Actor,
+    project: &ProjectName,
+) -> BTreeMap<String, String> {
+    let project_secrets = state.secrets_of(holder_key(person, Some(project)));
+    let personal_secrets = state.secrets_of(holder_key(person, None));
+    // The personal secrets come last, so they overwrite the project's secrets in the map.
+    project_secrets
+        .chain(personal_secrets)
+        .map(|secret| (secret.name.clone(), String::from_utf8_lossy(secret.secret_value.reveal()).into()))
         .collect()
 }

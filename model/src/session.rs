@@ -1,9 +1,15 @@
-//! A session's row in the replicated state. A session is one conversation of an agent program, such as Claude Code, with its files. A
-//! session outlives its runners; the runner that currently runs it is its owner. The row is small, because the content is in the store.
-//! The store is the nodes' replicated storage for sessions.
+//! A session's record in the replicated state. A *session* is one conversation of a coding agent, such as Claude Code, together
+//! with its files. The record is small, because the conversation and the files are in the *store*, the cluster's replicated
+//! storage for sessions.
 //!
-//! An epoch is one start of a runner. Each epoch appends to its own journal in the store. A turn is one message and the agent's work on it.
-//! A checkpoint is a copy of the session's files at one moment. A parked session has released its host, and resumes later.
+//! Terms used here:
+//! - A *runner* is a command that the cluster runs on a host, and a *launch* is the request to start one. A session outlives its
+//!   runners. The runner that currently runs the session's coding agent is the session's *owner*.
+//! - An *epoch* is one run of a runner; each restart begins a new epoch. Each epoch appends its data to a separate *journal* in
+//!   the store.
+//! - A *turn* is one message to the coding agent, and the work that the coding agent does in response.
+//! - A *checkpoint* is a copy of the session's files at one moment.
+//! - A *parked* session has been suspended, for example because its budget is used up. It resumes later.
 
 use std::sync::Arc;
 
@@ -20,26 +26,28 @@ use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::time::Millis;
 
-/// A feature is a word with which a host reports an ability. This one says that the host can run sessions.
-pub const FEATURE: &str = "sessions";
-/// The prefix of the feature that says that a host has an agent program, as in `program:claude`.
-pub const PROGRAM_FEATURE: &str = "program:";
-/// Size limit for each sentence in a session's row.
-const SENTENCE_BYTES_MAX: usize = 200;
-/// The most file names that [`Summary::left_out`] keeps.
+/// A host reports its abilities as strings called *features*. This feature says that the host can run sessions.
+pub const SESSIONS_FEATURE: &str = "sessions";
+/// The prefix of the features that name an installed coding agent, such as `program:claude`.
+pub const PROGRAM_FEATURE_PREFIX: &str = "program:";
+/// The size limit for the short texts in a [`Summary`], such as the title.
+const SHORT_TEXT_BYTES_MAX: usize = 200;
+/// The maximum number of file names that [`Summary::left_out`] keeps.
 const LEFT_OUT_MAX: usize = 8;
-/// How long a session is shown as `storing` at most. A host that has lost its files would never report that it has finished.
-const STORING_MS: u64 = 10 * 60 * 1000;
+/// After a session's coding agent has exited, the session is shown as `storing` until its host reports that everything is saved,
+/// but for at most this long. The limit is needed because a host that has lost the session's files never sends that report.
+const STORING_MS_MAX: u64 = 10 * 60 * 1000;
 
-/// Where a session works.
+/// Where a session works. The working directory is the directory that the launch specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub enum Workspace {
-    /// In the launch's directory itself, or in a new git worktree if a live session already works there.
+    /// Normally the same as `Path`. It becomes `Worktree` if another session is working in the same directory, if the launch
+    /// starts several sessions, or if the session is copied from an [`Origin`].
     #[default]
     Auto,
-    /// In the launch's directory itself.
+    /// Directly in the working directory.
     Path,
-    /// In a new git worktree of the launch's directory.
+    /// In a new git worktree of the working directory.
     Worktree,
     /// In a new, empty directory.
     Scratch,
@@ -48,64 +56,68 @@ pub enum Workspace {
 /// The part of a launch that asks for a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct SessionSpec {
-    /// The session to resume or, for new sessions, a seed from which their ids are derived.
+    /// The id of the session to resume. If the launch creates new sessions, this is a seed from which their ids are derived.
     pub id: Uuid,
     /// Whether the launch resumes an existing session.
     pub resumes: bool,
-    /// The name of the adapter, the code that drives the agent program.
+    /// Which kind of coding agent to run. This is the name of its adapter, the code that controls that coding agent.
     pub agent: String,
-    /// Whether the user talks to the program in lines of text instead of through its own screen.
+    /// Whether the user talks to the coding agent in plain lines of text, instead of through its full-screen interface.
     pub chat: bool,
     pub workspace: Workspace,
-    /// The feature that its host must have.
+    /// The feature that the session's host must have.
     pub needs: String,
-    /// The name of the object in the store that holds the person's own settings; may be empty.
+    /// The name under which the store keeps the user's personal settings for the coding agent. Empty if there are none.
     pub home: String,
-    /// The first message that this runner sends the agent; may be empty.
+    /// The first message to send to the coding agent. Empty if there is none.
     pub message: String,
     pub origin: Option<Origin>,
 }
 
-/// The source that a session is copied from: another session, or a tree that a person has uploaded.
+/// The source that a session is copied from: another session, or a directory tree that a user has uploaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Origin {
-    /// The name under which the store keeps the source; for a session, its id.
+    /// The name under which the store keeps the source. If the source is a session, this is the session's id.
     pub scope: String,
-    /// The place in the source's journals up to which it is copied.
-    pub end: Point,
+    /// The source is copied up to this position in its journals.
+    pub end: JournalPosition,
     /// If set, the conversation is copied only up to the end of this turn.
     pub turn: Option<u32>,
 }
 
-/// A place in the journals of a session.
+/// A position in the journals of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Point {
-    /// The epoch whose journal it is in, as the store numbers epochs.
+pub struct JournalPosition {
+    /// The epoch that wrote the journal. The store packs an [`Epoch`] into this single number.
     pub epoch: u64,
     pub offset: u64,
 }
 
-/// The resume point: where an epoch continues the conversation (rule S2 in docs/protocol.md). Whatever an earlier epoch writes after this
-/// point is kept, but is not part of the conversation.
+/// The position from which an epoch continues the conversation (rule S2 in docs/protocol.md). Whatever an earlier epoch writes
+/// after this position is kept, but is not part of the conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct ResumePoint {
+    /// The epoch that continues the conversation.
     pub epoch: Epoch,
+    /// The host on which that epoch runs.
     pub host: HostId,
     /// The end of the conversation so far, or `None` if the epoch begins the conversation.
-    pub after: Option<Point>,
+    pub after: Option<JournalPosition>,
+    /// When the resume point was recorded.
     pub at: Millis,
 }
 
 /// The host's last report about a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Summary {
-    /// starting, working, waiting, idle, throttled, parked or failed; empty if the program does not report it.
+    /// One of `starting`, `working`, `waiting` (for a person), `idle`, `throttled` (by a rate limit), `parked` and `failed`.
+    /// Empty if the coding agent does not report its activity.
     pub activity: String,
-    /// What the program waits for, or its error.
+    /// What the coding agent is waiting for, or its error message.
     pub detail: String,
-    /// When a session that a provider's rate limit has throttled continues; 0 = not known.
+    /// If the model provider's rate limit has throttled the session, the time at which the session continues. 0 if unknown.
     pub until_ms: u64,
-    /// The program's own id of the conversation.
+    /// The id that the coding agent itself has given to the conversation.
     pub own_id: String,
     pub title: String,
     pub model: String,
@@ -115,35 +127,36 @@ pub struct Summary {
     pub output_tokens: u64,
     pub cache_tokens: u64,
     pub files_changed: u32,
-    /// The commit of the last checkpoint that is stored.
+    /// The git commit id of the last checkpoint that was saved to the store.
     pub checkpoint: String,
     pub checkpoint_turn: u32,
     pub checkpoint_bytes: u64,
     pub checkpoint_at_ms: u64,
     /// The files that this checkpoint leaves out.
     pub left_out: Vec<String>,
-    /// The path of the work tree on the session's host.
+    /// The path of the directory that holds the session's files on its host.
     pub tree: String,
     /// The first of the ten network ports that are reserved for the session.
     pub port: u32,
-    /// Why the session cannot be saved to the store at the moment.
+    /// Why the session cannot be saved to the store at the moment. Empty if there is no problem.
     pub problem: String,
-    /// Whether the store has data that is not part of the conversation: what a cut-off host wrote after the session had continued
-    /// elsewhere, or the files from before a rewind.
+    /// Whether the store also keeps work that the session does not continue from. There are two kinds of such work:
+    /// - What a disconnected host wrote after the session had continued elsewhere.
+    /// - A backup of the files, made when the user reset them to an earlier checkpoint.
     #[serde(rename = "apart")]
     pub has_side_data: bool,
-    /// Whether the host has finished saving this epoch.
+    /// Whether the epoch has ended and the host has saved all of its data to the store.
     pub closed: bool,
-    /// Somebody's terminal is attached to it.
+    /// Whether a user's terminal is attached to the session.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub attached: bool,
-    /// Whether the session is a task, whose program ends after one turn.
+    /// Whether the session is a task, which means that its coding agent exits after one turn.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub task: bool,
 }
 
 impl Summary {
-    /// A copy that fits in a row, whatever the host has sent.
+    /// Returns a copy with truncated texts, so that a host cannot make the session's record arbitrarily large.
     pub(crate) fn truncated(&self) -> Self {
         let mut copy =
             Self { tree: truncate_text(&self.tree), problem: truncate_text(&self.problem), ..self.clone() };
@@ -153,7 +166,7 @@ impl Summary {
         for text in
             [activity, detail, own_id, title, model, last_sentence, checkpoint].into_iter().chain(left_out)
         {
-            text.truncate(text.floor_char_boundary(SENTENCE_BYTES_MAX));
+            text.truncate(text.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
         }
         copy
     }
@@ -172,7 +185,7 @@ pub struct SessionRecord {
     /// The name of its last runner.
     pub name: RunnerName,
     pub project: ProjectName,
-    /// The spec of its last runner, whose row may be gone.
+    /// The spec of its last runner. It is kept here because the runner's own record might have been deleted.
     pub spec: Arc<RunnerSpec>,
     pub created_by: Actor,
     /// The last runner that owned it.
@@ -180,21 +193,22 @@ pub struct SessionRecord {
     /// The resume point of its newest epoch.
     #[serde(rename = "joint")]
     pub resume_point: Option<ResumePoint>,
-    /// The host that a person requested for its next epoch.
+    /// The host that a user requested for its next epoch.
     #[serde(rename = "wish")]
     pub requested_host: Option<HostId>,
     pub summary: Summary,
     pub created_at: Millis,
     /// When the session was last active, for example when its host last reported about it.
     pub active_at: Millis,
-    /// The recent times at which a host died while running it.
+    /// The recent times at which a host died while it was running this session.
     pub losses: Vec<Millis>,
-    /// Whether the session was deleted. The row stays until the store has recorded the deletion (rule S3).
+    /// Whether the session was deleted. The record stays until the store has recorded the deletion (rule S3).
     pub deleted: bool,
 }
 
-/// Every word that [`SessionRecord::shown_state`] gives.
-pub const STATES: [&str; 12] = [
+/// Every value that [`SessionRecord::shown_state`] can return. `lost` means that it is unknown whether the owner's processes
+/// still run. `resting` means that the session has no owner and can be resumed.
+pub const SHOWN_STATES: [&str; 12] = [
     "pending",
     "starting",
     "running",
@@ -210,13 +224,15 @@ pub const STATES: [&str; 12] = [
 ];
 
 impl SessionRecord {
-    /// The runner that owns the session. A runner does so from its launch until none of its processes is left (rule S1).
+    /// The runner that owns the session. A runner owns its session from its launch until it is *settled*, which means that it has
+    /// ended and none of its processes is left (rule S1).
     #[must_use]
-    pub fn owner<'a>(&self, state: &'a State) -> Option<&'a RunnerRecord> {
+    pub fn owning_runner<'a>(&self, state: &'a State) -> Option<&'a RunnerRecord> {
         state.runner(self.runner?).filter(|runner| runner.is_live() || !runner.settled)
     }
 
-    /// The host to place the session on if it fits: the one that a person requested, or else the last one, which has the files.
+    /// The host that should run the session if it has room. This is the host that a user requested, or else the session's
+    /// previous host, which already has the files.
     #[must_use]
     pub fn preferred_host(&self) -> Option<HostId> {
         self.requested_host.or_else(|| self.resume_point.map(|point| point.host))
@@ -224,38 +240,43 @@ impl SessionRecord {
 
     /// The origin, if the session has not been copied from it yet.
     #[must_use]
-    pub fn awaited_origin(&self) -> Option<&Origin> {
+    pub fn uncopied_origin(&self) -> Option<&Origin> {
         self.spec.session.as_ref()?.origin.as_ref().filter(|_| self.resume_point.is_none() && !self.deleted)
     }
 
-    /// Whether the session's program has ended, and a responsive host has not sent its final report yet.
+    /// Whether the session is still being saved to the store: its coding agent has exited, and its host is connected but has not
+    /// sent the final report yet.
     #[must_use]
     pub fn is_being_stored(&self, state: &State) -> bool {
         let is_host_ready =
             |point: ResumePoint| state.host(point.host).is_some_and(|host| host.state == HostState::Ready);
         !self.summary.closed
             && !self.deleted
-            && state.now().since(self.active_at) < STORING_MS
-            && self.owner(state).is_none()
+            && state.now().since(self.active_at) < STORING_MS_MAX
+            && self.owning_runner(state).is_none()
             && self.resume_point.is_some_and(is_host_ready)
     }
 
-    /// One word for display. The runner's state takes precedence over what the program reported.
+    /// The session's state as it is shown to users. The runner's state takes precedence over the activity that the coding agent
+    /// reported.
     #[must_use]
     pub fn shown_state(&self, state: &State) -> &'static str {
-        let Some(owner) = self.owner(state) else {
+        let Some(owner) = self.owning_runner(state) else {
             if self.is_being_stored(state) {
                 return "storing";
             }
-            let last = self.runner.and_then(|id| state.runner(id));
-            let failed = last.is_some_and(|runner| runner.state == RunnerState::Failed);
+            let last_runner = self.runner.and_then(|id| state.runner(id));
+            let failed = last_runner.is_some_and(|runner| runner.state == RunnerState::Failed);
             return if failed || self.summary.activity == "failed" { "failed" } else { "resting" };
         };
+        // An owner that is not live has ended, but there is no proof yet that its processes are gone.
         if owner.lost.is_some() || !owner.is_live() {
             "lost"
         } else if owner.state == RunnerState::Pending {
+            // `marks.parked` is set if the runner was stopped in order to park the session.
             if owner.marks.parked.is_some() { "parked" } else { "pending" }
         } else if owner.epoch != self.resume_point.map(|point| point.epoch) {
+            // The owner's current epoch has not recorded its resume point yet.
             "starting"
         } else {
             let activities = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];
@@ -263,55 +284,59 @@ impl SessionRecord {
         }
     }
 
-    /// What the session waits for, or its error.
+    /// What the session is waiting for, or its error message.
     #[must_use]
     pub fn detail(&self, state: &State) -> String {
-        let parked = self.owner(state).filter(|owner| owner.state == RunnerState::Pending);
-        parked.and_then(|owner| parking::why(state, owner)).unwrap_or_else(|| self.summary.detail.clone())
+        let pending_owner = self.owning_runner(state).filter(|owner| owner.state == RunnerState::Pending);
+        pending_owner
+            .and_then(|owner| parking::describe_reason(state, owner))
+            .unwrap_or_else(|| self.summary.detail.clone())
     }
 
-    /// Refuses if a runner still owns the session, since it may have only one owner (rule S1).
+    /// Fails if a runner still owns the session. A session must never have two owners (rule S1).
     pub(crate) fn check_no_owner(&self, state: &State) -> Result<(), Rejected> {
-        let Some(owner) = self.owner(state) else { return Ok(()) };
+        let Some(owner) = self.owning_runner(state) else { return Ok(()) };
         let (name, id) = (&self.name, owner.id);
         Err(if self.shown_state(state) == "lost" {
             let message = format!("session {name} may still run: its host does not answer");
-            let next = format!(
-                "wait for the host; or `stratavore fork {name}` continues now from the last checkpoint; or \
-                 `stratavore runners declare-dead {id}`, though the old process may still spend and push"
+            let advice = format!(
+                "wait for the host; or run `stratavore fork {name}` to continue from the last checkpoint; or run \
+                 `stratavore runners declare-dead {id}`, but the old process might still spend money and push commits"
             );
-            Rejected::new(Code::RunnerUnsettled, message, next)
+            Rejected::new(Code::RunnerUnsettled, message, advice)
         } else {
             let message =
                 format!("session {name} is live: {} has started it as runner {id}", owner.created_by);
-            let next = format!("`stratavore attach {name}` joins it, `stratavore kill {name}` lets it rest");
-            Rejected::new(Code::SessionOwned, message, next)
+            let advice = format!(
+                "run `stratavore attach {name}` to join the session, or `stratavore kill {name}` to stop it"
+            );
+            Rejected::new(Code::SessionOwned, message, advice)
         })
     }
 }
 
 /// The session that a runner owns, or was the last to own.
 #[must_use]
-pub fn of_runner<'a>(state: &'a State, runner: &RunnerRecord) -> Option<&'a SessionRecord> {
+pub fn session_of_runner<'a>(state: &'a State, runner: &RunnerRecord) -> Option<&'a SessionRecord> {
     let session = state.session(runner.spec.session.as_ref()?.id)?;
     (session.runner == Some(runner.id) && !session.deleted).then_some(session)
 }
 
-/// Finds a session by its id, its name, the id of one of its runners, or a unique prefix of its id. Among sessions of the same name it
-/// prefers a live one, then the newest.
+/// Finds a session by its id, its name, the id of one of its runners, or a unique prefix of its id. If several sessions have the
+/// same name, a session with an owner is preferred, and then the most recently active session.
 ///
 /// # Errors
-/// No session matches, or several do.
+/// Fails if no session matches, or if the prefix matches several ids.
 pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a SessionRecord, Rejected> {
     let text = text.to_ascii_lowercase();
     let all = || state.sessions().filter(|session| !session.deleted);
     let by_runner_id = || Some(state.runner(text.parse().ok()?)?.spec.session.as_ref()?.id);
-    let exact = text.parse().ok().or_else(by_runner_id).and_then(|id| state.session(id));
-    let named = || {
+    let by_id = text.parse().ok().or_else(by_runner_id).and_then(|id| state.session(id));
+    let by_name = || {
         let named = all().filter(|session| session.name.as_str() == text);
-        named.max_by_key(|session| (session.owner(state).is_some(), session.active_at))
+        named.max_by_key(|session| (session.owning_runner(state).is_some(), session.active_at))
     };
-    if let Some(session) = exact.filter(|session| !session.deleted).or_else(named) {
+    if let Some(session) = by_id.filter(|session| !session.deleted).or_else(by_name) {
         return Ok(session);
     }
     let mut matching = all().filter(|session| !text.is_empty() && session.id.to_string().starts_with(&text));
@@ -325,14 +350,14 @@ pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a SessionRecord, Re
     }
 }
 
-/// The refusal for a session that does not exist.
+/// Builds the error for a session that does not exist.
 #[must_use]
 pub fn not_found(text: &str) -> Rejected {
     let message = format!("there is no session {:?}", truncate_text(text));
-    Rejected::new(Code::SessionNotFound, message, "`stratavore sessions` lists them")
+    Rejected::new(Code::SessionNotFound, message, "run `stratavore sessions` to list the sessions")
 }
 
-pub(crate) fn known_session(state: &State, id: Uuid) -> Result<&SessionRecord, Rejected> {
+pub(crate) fn require_session(state: &State, id: Uuid) -> Result<&SessionRecord, Rejected> {
     state.session(id).filter(|session| !session.deleted).ok_or_else(|| not_found(&id.to_string()))
 }
 

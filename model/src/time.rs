@@ -1,5 +1,5 @@
-//! The type for wall time. This crate never reads a clock: every time comes from a log entry, so that all nodes compute the same state
-//! (rule P4 in docs/protocol.md).
+//! The type for wall-clock time. This crate never reads a clock. It takes the current time from the Raft log entry that it is
+//! applying, so that all nodes compute the same state (rule P4 in docs/protocol.md).
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 
-/// One day, the unit of most limits on how long data is kept.
+/// One day in milliseconds.
 pub const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl Millis {

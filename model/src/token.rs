@@ -1,5 +1,5 @@
-//! Join tokens, with which a new node, host or user registers its key. A token is short-lived and can be used once. Only the hash of its
-//! secret is replicated.
+//! Join tokens. A new node, host or user presents a token to join the cluster and register its public key. A token is
+//! short-lived and can be used once. The replicated state holds only the hash of the token's secret.
 
 use std::sync::Arc;
 
@@ -14,14 +14,16 @@ use crate::time::Millis;
 /// Lifetime of a token whose creator did not choose one.
 pub const TTL_MS_DEFAULT: u64 = 300_000;
 
-/// The longest lifetime of a token. A token that is needed after that time should be created closer to its use.
+/// The longest lifetime that a token can be given.
 pub const TTL_MS_MAX: u64 = 7 * crate::time::DAY_MS;
 
-/// What became of a token. Expiry is not stored: see [`TokenRecord::shown_state`].
+/// Whether a token has been used or revoked. There is no variant for expiry, which depends on the time: see
+/// [`TokenRecord::state_name`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum TokenState {
     Unused,
-    /// `spki` is the hash of the key that used the token, and `identity` is what that key was registered as.
+    /// `spki` is the hash of the public key that was registered with the token, and `identity` is the node, host or user that
+    /// owns the key.
     Used {
         spki: SpkiHash,
         identity: Actor,
@@ -36,7 +38,7 @@ pub enum TokenState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TokenRecord {
     pub id: TokenId,
-    /// Whether the token admits a node, a host or a user.
+    /// The kind of member that the token admits: a node, a host or a user.
     pub role: Role,
     pub secret_sha256: [u8; 32],
     /// For a host's token, the labels that the host gets.
@@ -45,15 +47,16 @@ pub struct TokenRecord {
     pub expires_at: Millis,
     pub created_by: Actor,
     pub state: TokenState,
-    /// For a user's token, the roles that decide what the user may do. `None` makes the user an admin.
+    /// For a user's token, the access roles that decide what the user is allowed to do. These are unrelated to `role` above.
+    /// `None` makes the user an admin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
 }
 
 impl TokenRecord {
-    /// `unused`, `used`, `revoked` or `expired`, at cluster time `now`.
+    /// Returns the token's state at the time `now`, as it is shown to users: `unused`, `used`, `revoked` or `expired`.
     #[must_use]
-    pub fn shown_state(&self, now: Millis) -> &'static str {
+    pub fn state_name(&self, now: Millis) -> &'static str {
         match self.state {
             TokenState::Used { .. } => "used",
             TokenState::Revoked { .. } => "revoked",

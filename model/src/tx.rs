@@ -1,16 +1,20 @@
-//! The transaction in which one entry is applied. Commands change rows and emit events through it, and it either commits completely or
-//! leaves no trace (rule P23 in docs/protocol.md).
+//! The transaction in which one Raft log entry is applied to the replicated state. Commands change the state's rows and emit
+//! events through the transaction, which either commits completely or leaves no trace (rule P23 in docs/protocol.md).
 //!
-//! The event log is counted and trimmed in segments, which are runs of consecutive events. The audit chain is the event log with each event
-//! hashed together with the previous one, which makes tampering detectable. An event's hash in that chain is its link. The digest is a hash
-//! over all rows, by which nodes check that their states are equal. An epoch is one start of a runner.
+//! - A *runner* is one process that the cluster runs for a user, and an *epoch* is one start of a runner. A *session* is one
+//!   conversation of a coding agent.
+//! - The event log is counted and trimmed in *segments*, which are runs of consecutive events.
+//! - The *audit chain* makes tampering with the event log detectable. Each event in the chain has a *link*: a hash over the event
+//!   and the previous event's link. The chain starts with the command that creates the cluster.
+//! - The *digest* is a hash over all rows, by which nodes check that their states are equal.
+//! - The *incarnation* is a number that increases whenever the cluster is restored from a backup or recovered by force.
 
 use std::collections::btree_map::{self, BTreeMap};
 use std::sync::Arc;
 
 use uuid::Uuid;
 
-use crate::apply::Stamped;
+use crate::apply::TimestampedEntry;
 use crate::audit::{self, AuditRecord, ChainRecord};
 use crate::canonical;
 use crate::changes::Changes;
@@ -30,31 +34,31 @@ use crate::session::SessionRecord;
 use crate::state::State;
 use crate::time::Millis;
 
-/// Events per segment: few enough for fine-grained trimming, and enough that a full event log has few segments.
+/// The most events in one segment. A smaller number would allow finer trimming, but the state holds one row for each segment.
 pub(crate) const SEGMENT_EVENTS: u32 = 1024;
 
-/// The next numbers for events and queue positions within one log entry. The commands of a batch share them, so that no number is given
-/// twice.
+/// Numbers the events of one log entry, and the places that the entry allocates in the queue of runners that wait for a host.
+/// Each field holds the next number, or *ordinal*. An entry can hold a batch of commands, each with its own transaction. These
+/// transactions share the counters, so that no ordinal is used twice.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counters {
     pub(crate) events: u32,
-    /// Counts the places that runners were given in the queue.
-    pub(crate) places: u32,
+    pub(crate) queue_places: u32,
 }
 
-/// A changed row: its content when the transaction began, and now.
-struct Touched {
+/// A changed row: its content when the transaction began, and its current content. `None` means that the row does not exist.
+struct RowChange {
     before: Option<Row>,
-    now: Option<Row>,
+    after: Option<Row>,
 }
 
-/// A transaction. It writes directly to the state, so reads see its writes. Dropping it without [`Tx::commit`], as a panic does, undoes
-/// them.
+/// A transaction. It writes directly to the state, so reads see its writes. Dropping it without [`Tx::commit`], as a panic does,
+/// undoes the writes.
 pub(crate) struct Tx<'a> {
     state: &'a mut State,
     pub(crate) position: LogPosition,
-    /// The leader's timestamp on the entry (rule P4). It may be earlier than [`Self::now`], which never goes back.
-    pub(crate) stamp: Millis,
+    /// The leader's timestamp on the entry (rule P4). It can be earlier than [`Self::now`], which never goes back.
+    pub(crate) entry_timestamp: Millis,
     pub(crate) actor: &'a Actor,
     pub(crate) request_id: Option<Uuid>,
     command: &'a Command,
@@ -63,7 +67,7 @@ pub(crate) struct Tx<'a> {
     /// The counters when the transaction began.
     initial_counters: Counters,
     counters: Counters,
-    touched: BTreeMap<RowKey, Touched>,
+    row_changes: BTreeMap<RowKey, RowChange>,
     events: Vec<Arc<RecordedEvent>>,
     /// Set if this transaction trims the event log: the id of the first event to keep.
     trim_events_before: Option<EventId>,
@@ -75,37 +79,38 @@ impl<'a> Tx<'a> {
     pub(crate) fn begin(
         state: &'a mut State,
         position: LogPosition,
-        Stamped { entry, time }: Stamped<'a>,
+        TimestampedEntry { entry, time }: TimestampedEntry<'a>,
         counters: Counters,
     ) -> Self {
         let mut tx = Self {
             state,
             position,
-            stamp: time,
+            entry_timestamp: time,
             actor: &entry.actor,
             request_id: entry.request_id,
             command: &entry.command,
             outcome: audit::DONE,
             initial_counters: counters,
             counters,
-            touched: BTreeMap::new(),
+            row_changes: BTreeMap::new(),
             events: Vec::new(),
             trim_events_before: None,
             committed: false,
         };
-        tx.move_clock(time);
+        tx.advance_clock(time);
         tx
     }
 
-    fn move_clock(&mut self, to: Millis) {
+    fn advance_clock(&mut self, to: Millis) {
         let clock = self.state.clock();
         if to > clock.now {
             self.put_clock(ClockRecord { now: to, ..clock });
         }
     }
 
-    /// Rolls everything back. The refusal of a person's request is then recorded as an event. Refusals for nodes and hosts are not, because
-    /// they occur routinely whenever one loses a race.
+    /// Rolls everything back, and marks the command as refused. If the request is audited, [`Self::commit`] then records the
+    /// refusal as an event. Requests from nodes and hosts are not audited, because they are routinely refused when another
+    /// command got there first.
     pub(crate) fn refuse(&mut self) {
         let now = self.now();
         self.undo();
@@ -113,18 +118,18 @@ impl<'a> Tx<'a> {
             (audit::REFUSED, self.initial_counters, None);
         self.events.clear();
         if self.is_audited() {
-            self.move_clock(now);
+            self.advance_clock(now);
         }
     }
 
-    /// Whether the request goes into the audit chain: a person sent it, and the cluster keeps a chain.
+    /// Whether the request itself is recorded in an event: a person sent it, and the audit chain has started.
     fn is_audited(&self) -> bool {
         matches!(self.actor, Actor::User(_)) && audit::is_chain_started(self.state)
     }
 
     fn undo(&mut self) {
-        for (key, touched) in std::mem::take(&mut self.touched) {
-            match touched.before {
+        for (key, change) in std::mem::take(&mut self.row_changes) {
+            match change.before {
                 Some(row) => drop(self.state.put(row)),
                 None => drop(self.state.remove(&key)),
             }
@@ -139,22 +144,23 @@ impl<'a> Tx<'a> {
         self.state.now()
     }
 
-    /// The epoch of a runner that this entry places, or of a host that it admits (rules P2, P3).
+    /// The incarnation and log index of this entry. If the entry assigns a runner to a host, this value identifies the runner's
+    /// new epoch (rule P2). If the entry admits a host to the cluster, the value identifies that admission (rule P3).
     pub(crate) fn epoch(&self) -> Epoch {
         Epoch { incarnation: self.state.incarnation(), index: self.position.index }
     }
 
     /// Allocates the next place in the queue of waiting runners.
-    pub(crate) fn next_place(&mut self) -> QueuePlace {
-        let place = QueuePlace { index: self.position.index, ordinal: self.counters.places };
-        self.counters.places = self.counters.places.saturating_add(1);
+    pub(crate) fn next_queue_place(&mut self) -> QueuePlace {
+        let place = QueuePlace { index: self.position.index, ordinal: self.counters.queue_places };
+        self.counters.queue_places = self.counters.queue_places.saturating_add(1);
         place
     }
 
     pub(crate) fn put(&mut self, row: Row) {
-        let (key, now) = (row.key(), Some(row.clone()));
+        let (key, after) = (row.key(), Some(row.clone()));
         let before = self.state.put(row);
-        self.touch(key, Touched { before, now });
+        self.track_change(key, RowChange { before, after });
     }
 
     pub(crate) fn put_clock(&mut self, clock: ClockRecord) {
@@ -162,8 +168,9 @@ impl<'a> Tx<'a> {
     }
 
     pub(crate) fn put_runner(&mut self, runner: RunnerRecord) {
-        // Close the open questions of an ended epoch here, because every way of ending a runner passes through this function.
-        crate::inbox::close_with_epoch(self, &runner);
+        // When an epoch ends, the questions that its coding agent asked people must be closed. That is done here, because every
+        // way of ending an epoch calls this function.
+        crate::inbox::close_questions_of_ended_epochs(self, &runner);
         self.put(runner.into());
     }
 
@@ -173,37 +180,37 @@ impl<'a> Tx<'a> {
 
     pub(crate) fn remove(&mut self, key: RowKey) {
         if let Some(old) = self.state.remove(&key) {
-            self.touch(key, Touched { before: Some(old), now: None });
+            self.track_change(key, RowChange { before: Some(old), after: None });
         }
     }
 
     /// Notes a change of a row. If the row was changed before, its original `before` is kept.
-    fn touch(&mut self, key: RowKey, touched: Touched) {
-        match self.touched.entry(key) {
-            btree_map::Entry::Vacant(place) => drop(place.insert(touched)),
-            btree_map::Entry::Occupied(mut place) => place.get_mut().now = touched.now,
+    fn track_change(&mut self, key: RowKey, change: RowChange) {
+        match self.row_changes.entry(key) {
+            btree_map::Entry::Vacant(slot) => drop(slot.insert(change)),
+            btree_map::Entry::Occupied(mut slot) => slot.get_mut().after = change.after,
         }
     }
 
     /// Emits an event about the cluster as a whole.
-    pub(crate) fn event(&mut self, kind: EventKind, reason: &str) {
-        self.push(kind, reason, |_| {});
+    pub(crate) fn emit_event(&mut self, kind: EventKind, reason: &str) {
+        self.emit(kind, reason, |_| {});
     }
 
-    pub(crate) fn project_event(&mut self, kind: EventKind, project: &ProjectName, reason: &str) {
-        self.push(kind, reason, |event| event.project = Some(project.clone()));
+    pub(crate) fn emit_project_event(&mut self, kind: EventKind, project: &ProjectName, reason: &str) {
+        self.emit(kind, reason, |event| event.project = Some(project.clone()));
     }
 
-    pub(crate) fn host_event(&mut self, kind: EventKind, host: &HostRecord, reason: &str) {
-        self.push(kind, reason, |event| {
+    pub(crate) fn emit_host_event(&mut self, kind: EventKind, host: &HostRecord, reason: &str) {
+        self.emit(kind, reason, |event| {
             event.host = Some(host.id);
             event.host_name = Some(host.name.clone());
         });
     }
 
-    pub(crate) fn runner_event(&mut self, kind: EventKind, runner: &RunnerRecord, reason: &str) {
+    pub(crate) fn emit_runner_event(&mut self, kind: EventKind, runner: &RunnerRecord, reason: &str) {
         let host_name = runner.host.and_then(|id| self.state.host(id)).map(|host| host.name.clone());
-        self.push(kind, reason, |event| {
+        self.emit(kind, reason, |event| {
             event.project = Some(runner.project.clone());
             event.runner = Some(runner.id);
             event.epoch = runner.epoch;
@@ -212,36 +219,41 @@ impl<'a> Tx<'a> {
         });
     }
 
-    /// Emits an event whose reason is the session's id. The content of a conversation never goes into an event.
-    pub(crate) fn session_event(&mut self, kind: EventKind, session: &SessionRecord) {
-        self.push(kind, &session.id.to_string(), |event| {
+    /// Emits an event about a session. Its `reason` field holds only the session's id, because the content of a conversation must
+    /// never go into an event.
+    pub(crate) fn emit_session_event(&mut self, kind: EventKind, session: &SessionRecord) {
+        self.emit(kind, &session.id.to_string(), |event| {
             event.project = Some(session.project.clone());
+            // `session.runner` is left out if the session was deleted or *adopted* (added to the state again from its stored
+            // data).
             event.runner = session
                 .runner
                 .filter(|_| !matches!(kind, EventKind::SessionDeleted | EventKind::SessionAdopted));
         });
     }
 
-    /// Emits an event whose reason is the question's id, followed by `detail`.
-    pub(crate) fn question_event(&mut self, kind: EventKind, question: &QuestionRecord, detail: &str) {
-        self.push(kind, &format!("{} {detail}", question.id), |event| {
+    /// Emits an event about a coding agent's question. Its `reason` field holds the question's id, followed by `detail`.
+    pub(crate) fn emit_question_event(&mut self, kind: EventKind, question: &QuestionRecord, detail: &str) {
+        self.emit(kind, &format!("{} {detail}", question.id), |event| {
             event.project = Some(question.project.clone());
             event.runner = Some(question.runner);
             event.epoch = Some(question.epoch);
         });
     }
 
-    /// Records the last event as if `person` had sent `command`. This is for answers that a person's policy gives automatically.
-    pub(crate) fn audit_for(&mut self, person: &Actor, command: &Command) {
+    /// Records the last event as if `person` had sent `command`. This is used when a coding agent's question is answered
+    /// automatically, by a rule that `person` has set up.
+    pub(crate) fn attribute_last_event_to(&mut self, person: &Actor, command: &Command) {
         if let Some(event) = self.events.last_mut().map(Arc::make_mut) {
             event.actor = person.clone();
+            // The record shows where long arguments of the command were cut off.
             let mark_truncation = true;
-            event.audit = Some(Box::new(AuditRecord::of(command, audit::DONE, mark_truncation)));
+            event.audit = Some(Box::new(AuditRecord::from_command(command, audit::DONE, mark_truncation)));
         }
     }
 
     /// Emits an event. `set_subject` fills in what it is about, such as a project or a runner.
-    fn push(&mut self, kind: EventKind, reason: &str, set_subject: impl FnOnce(&mut RecordedEvent)) {
+    fn emit(&mut self, kind: EventKind, reason: &str, set_subject: impl FnOnce(&mut RecordedEvent)) {
         let id = EventId {
             incarnation: self.state.incarnation(),
             index: self.position.index,
@@ -268,81 +280,91 @@ impl<'a> Tx<'a> {
 
     /// Trims the oldest segment from the event log.
     pub(crate) fn trim_segment(&mut self, segment: SegmentRecord) {
-        // The first id to keep. Later events always exist, at the latest those of this entry.
-        let next = EventId { ordinal: segment.last.ordinal.saturating_add(1), ..segment.last };
-        self.trim_events_before = self.trim_events_before.max(Some(next));
+        // The newest segment is never trimmed, so there are always events at or after this id.
+        let first_kept = EventId { ordinal: segment.last.ordinal.saturating_add(1), ..segment.last };
+        self.trim_events_before = self.trim_events_before.max(Some(first_kept));
         self.remove(RowKey::Segment(segment.first));
     }
 
-    /// Attaches a person's request to its first event; a request without events gets one.
+    /// Attaches an audit record of the command to the transaction's first event. If the command emitted no event, this emits one.
     fn audit_command(&mut self) {
         if self.events.is_empty() {
             let refused = self.outcome == audit::REFUSED;
             let kind = if refused { EventKind::CommandRefused } else { EventKind::CommandApplied };
             let (command, project) = (self.command, self.command.project());
-            self.push(kind, command.name(), |event| event.project = project.cloned());
+            self.emit(kind, command.name(), |event| event.project = project.cloned());
         }
-        let mark_truncation = self.state().is_at(crate::command::VERSION_6);
-        let record = AuditRecord::of(self.command, self.outcome, mark_truncation);
+        // The record shows where long arguments were cut off, but only from cluster version 6 on. At a lower version, some nodes
+        // might run an older release that does not show this, and all nodes must write the same record.
+        let mark_truncation = self.state().is_version_at_least(crate::command::VERSION_6);
+        let record = AuditRecord::from_command(self.command, self.outcome, mark_truncation);
         if let Some(first) = self.events.first_mut() {
             Arc::make_mut(first).audit = Some(Box::new(record));
         }
     }
 
-    /// Adds the events to the newest segment and, if the cluster keeps one, to the audit chain.
+    /// Adds the events to the newest segment. If the audit chain has started, adds them to the chain too.
     fn append_events(&mut self) {
         let chained = audit::is_chain_started(self.state);
         if self.is_audited() {
             self.audit_command();
         }
-        for at in 0..self.events.len() {
-            let newest = self.state.segments().next_back().copied();
-            // No other reference exists yet, so nothing is copied.
-            let event = Arc::make_mut(&mut self.events[at]);
+        for index in 0..self.events.len() {
+            let newest_segment = self.state.segments().next_back().copied();
+            // The `Arc` is not shared yet, so `make_mut` copies nothing.
+            let event = Arc::make_mut(&mut self.events[index]);
             if chained && event.reason.contains('\0') {
-                // Postgres cannot store NUL, and the event must hash to the same link when it is read back from there.
+                // Events can be exported to Postgres, which cannot store NUL. Replace NUL before hashing, so that the exported
+                // event still matches its link.
                 event.reason = event.reason.replace('\0', "\u{fffd}");
             }
-            let encoded = canonical::bytes(event);
-            let chain = chained.then(|| {
-                let chain = newest.and_then(|newest| newest.chain);
-                let before = chain.map_or(audit::CHAIN_START, |chain| chain.head);
-                ChainRecord { before, head: audit::link(&before, &encoded) }
+            let encoded = canonical::to_bytes(event);
+            // In `event_links`, `before` is the previous event's link, and `head` is this event's link.
+            let event_links = chained.then(|| {
+                let previous = newest_segment.and_then(|segment| segment.chain);
+                let before = previous.map_or(audit::CHAIN_START, |chain| chain.head);
+                ChainRecord { before, head: audit::compute_link(&before, &encoded) }
             });
-            event.link = chain.map(|chain| chain.head);
+            event.link = event_links.map(|links| links.head);
             let (id, time, bytes) = (event.id, event.at, encoded.len() as u64);
             // The newest segment takes the event if it has room. A segment never mixes chained and unchained events.
-            let open = newest.filter(|open| open.count < SEGMENT_EVENTS && open.chain.is_some() == chained);
-            let segment = match open {
+            let open_segment = newest_segment
+                .filter(|segment| segment.count < SEGMENT_EVENTS && segment.chain.is_some() == chained);
+            let segment = match open_segment {
                 Some(open) => SegmentRecord {
                     last: id,
                     count: open.count + 1,
                     bytes: open.bytes + bytes,
                     newest: open.newest.max(time),
-                    chain: chain.map(|new| ChainRecord {
-                        before: open.chain.map_or(new.before, |c| c.before),
+                    // A segment keeps two links: the one before its first event, and that of its last event.
+                    chain: event_links.map(|new| ChainRecord {
+                        before: open.chain.map_or(new.before, |old| old.before),
                         ..new
                     }),
                     ..open
                 },
-                None => SegmentRecord { first: id, last: id, count: 1, bytes, newest: time, chain },
+                None => {
+                    SegmentRecord { first: id, last: id, count: 1, bytes, newest: time, chain: event_links }
+                }
             };
             self.put(Row::Segment(segment));
         }
-        let bound = self.state.history().map_or(EVENT_BYTES_MAX, |history| history.bytes_max);
-        self.trim_events_to(bound);
+        // If events are exported to an external system, the export has its own size limit.
+        let bytes_max = self.state.export_progress().map_or(EVENT_BYTES_MAX, |export| export.bytes_max);
+        self.trim_events_to_size(bytes_max);
     }
 
-    /// Drops the oldest segments while the event log is larger than `bytes`, without waiting for a `Trim` command. Segments that are not
-    /// exported yet stay (rule P26).
-    fn trim_events_to(&mut self, bytes: u64) {
-        while self.state.event_totals().bytes > bytes {
+    /// Drops the oldest segments while the event log is larger than `bytes_max`, without waiting for the periodic `Trim` command.
+    /// If the cluster exports its events, segments that are not exported yet stay (rule P26).
+    fn trim_events_to_size(&mut self, bytes_max: u64) {
+        while self.state.event_totals().bytes > bytes_max {
             let Some(oldest) = self.state.next_segment_to_trim() else { return };
             self.trim_segment(oldest);
         }
     }
 
-    /// Commits: updates the digest, records the changes, and returns the events.
+    /// Commits: updates the digest and returns the events. The changed rows and the events are also added to `changes`, which the
+    /// node later writes to its database.
     pub(crate) fn commit(
         mut self,
         changes: &mut Changes,
@@ -350,12 +372,12 @@ impl<'a> Tx<'a> {
     ) -> Vec<Arc<RecordedEvent>> {
         self.append_events();
         self.committed = true;
-        for (key, Touched { before, now }) in std::mem::take(&mut self.touched) {
-            if before == now {
+        for (key, RowChange { before, after }) in std::mem::take(&mut self.row_changes) {
+            if before == after {
                 continue;
             }
-            self.state.record_digest_change(&key, before, now.as_ref());
-            changes.record_row(key, now);
+            self.state.record_digest_change(&key, before, after.as_ref());
+            changes.record_row(key, after);
         }
         let events = std::mem::take(&mut self.events);
         changes.record_events(&events);
@@ -387,21 +409,21 @@ mod tests {
     use crate::lab::Lab;
 
     #[test]
-    fn p26_the_event_log_is_cut_to_its_bound_without_a_trim() {
+    fn p26_the_event_log_is_cut_to_its_size_limit_without_a_trim_command() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         for _ in 0..3000 {
             lab.set_quota("web", 7).unwrap();
         }
-        let bound = lab.state.event_totals().bytes / 2;
+        let limit = lab.state.event_totals().bytes / 2;
         let entry = lab.log[0].clone();
-        let entry = Stamped { time: entry.at, entry: &entry };
-        let at = LogPosition { index: lab.index + 1, term: lab.term };
-        let mut tx = Tx::begin(&mut lab.state, at, entry, Counters::default());
-        tx.trim_events_to(bound);
+        let entry = TimestampedEntry { time: entry.at, entry: &entry };
+        let position = LogPosition { index: lab.index + 1, term: lab.term };
+        let mut tx = Tx::begin(&mut lab.state, position, entry, Counters::default());
+        tx.trim_events_to_size(limit);
         tx.commit(&mut lab.changes, &mut Counters::default());
-        assert!(lab.state.event_totals().bytes <= bound);
-        let first_kept = lab.changes.trim_events_before().unwrap();
+        assert!(lab.state.event_totals().bytes <= limit);
+        let first_kept = lab.changes.first_kept_event().unwrap();
         let kept = lab.changes.events().iter().filter(|event| event.id >= first_kept).count() as u64;
         assert_eq!(kept, lab.state.event_totals().count);
     }
@@ -412,15 +434,15 @@ mod tests {
         lab.create_project("web", 5).unwrap();
         let before = lab.state.clone();
         let entry = lab.log[0].clone();
-        let entry = Stamped { time: entry.at, entry: &entry };
-        let at = LogPosition { index: lab.index + 1, term: lab.term };
+        let entry = TimestampedEntry { time: entry.at, entry: &entry };
+        let position = LogPosition { index: lab.index + 1, term: lab.term };
         let project = Row::from(lab.project("web").clone());
-        let mut tx = Tx::begin(&mut lab.state, at, entry, Counters::default());
+        let mut tx = Tx::begin(&mut lab.state, position, entry, Counters::default());
         tx.remove(project.key());
-        tx.event(EventKind::SystemAlert, "never happened");
+        tx.emit_event(EventKind::SystemAlert, "never happened");
         drop(tx);
         assert_eq!(lab.state, before);
-        let mut tx = Tx::begin(&mut lab.state, at, entry, Counters::default());
+        let mut tx = Tx::begin(&mut lab.state, position, entry, Counters::default());
         tx.remove(project.key());
         tx.put(project);
         let mut changes = Changes::new();

@@ -6,14 +6,14 @@
 
 mod lab;
 
-use lab::{HOLD_NOT_WAITED, HOLD_WAITED, Lab};
+use lab::{HOLD_EXPIRED_MS, Lab, WAIT_JUST_TOO_SHORT_MS};
 use stratavore_model::OnDisconnect::{Keep, Stop};
 use stratavore_model::command::{
     AdoptRunner, DeclareHostDead, DeclareRunnerDead, DrainHost, Observation, RaiseIncarnation, RemoveHost,
 };
 use stratavore_model::{
-    Code, Command, Epoch, EventKind, Exit, HostId, Lost, RestartPolicy, RunnerId, RunnerState, ShownState,
-    Want, query,
+    Code, Command, Epoch, EventKind, Exit, HostId, LostReason, RestartPolicy, RunnerId, RunnerState,
+    ShownState, Want, query,
 };
 
 const MINUTE: u64 = 60_000;
@@ -26,7 +26,7 @@ fn two_hosts() -> (Lab, HostId, HostId) {
 }
 
 fn ended(lab: &Lab, runner: RunnerId, epoch: Epoch, exit: Exit) -> Observation {
-    let mut ended = lab.observed(runner, epoch, 9, RunnerState::Terminated);
+    let mut ended = lab.build_observation(runner, epoch, 9, RunnerState::Terminated);
     ended.exit = Some(exit);
     ended
 }
@@ -44,39 +44,39 @@ fn shown(lab: &Lab, runner: RunnerId) -> ShownState {
 }
 
 fn drain(lab: &mut Lab) {
-    lab.user(Command::DrainHost(DrainHost { host: "a".into() })).unwrap();
+    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into() })).unwrap();
 }
 
 fn restore(lab: &mut Lab) {
     let n = lab.state.incarnation() + 1;
     let raise = RaiseIncarnation { n, nonce: [9; 16], reason: "restore".into() };
-    lab.system(Command::RaiseIncarnation(raise)).unwrap();
+    lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
 }
 
 #[test]
 fn a_job_that_was_done_when_its_host_was_drained_is_not_run_again() {
     let (mut lab, a, _) = two_hosts();
-    let (runner, epoch) = lab.placed(a, Stop, true);
-    lab.unreachable(a).unwrap();
+    let (runner, epoch) = lab.place_runner(a, Stop, true);
+    lab.mark_unreachable(a).unwrap();
     drain(&mut lab);
     lab.reachable(a).unwrap();
     lab.report(a, vec![ended(&lab, runner, epoch, exit(0))]).unwrap();
     assert_eq!(shown(&lab, runner), ShownState::Terminated);
     let (moved, epoch) = {
         lab.cordon("a", false).unwrap();
-        lab.placed(a, Stop, true)
+        lab.place_runner(a, Stop, true)
     };
     drain(&mut lab);
     lab.report(a, vec![ended(&lab, moved, epoch, Exit { code: Some(143), ..because("restarted") })]).unwrap();
     assert_eq!(shown(&lab, moved), ShownState::Pending);
 }
 
-/// Ends `runner` with a leftover process, proves in the given way that the process is gone, and returns what follows.
+/// Ends a runner with a leftover process, calls `proof` to show that the process is gone, and asserts that the runner restarts.
 fn with_leftovers(policy: RestartPolicy, drained: bool, proof: impl Fn(&mut Lab, HostId, RunnerId, Epoch)) {
     let (mut lab, a, b) = two_hosts();
-    let runner = lab.launch_policy(policy).unwrap();
+    let runner = lab.launch_with_policy(policy).unwrap();
     let epoch = lab.assign(runner, a).unwrap();
-    lab.report(a, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+    lab.report(a, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
     if drained {
         drain(&mut lab);
     }
@@ -89,7 +89,7 @@ fn with_leftovers(policy: RestartPolicy, drained: bool, proof: impl Fn(&mut Lab,
     let record = lab.state.runner(runner).unwrap();
     assert_eq!((record.state, record.restarts), (RunnerState::Pending, 1), "{policy:?} {drained}");
     assert!(record.earlier[0].exit.leftovers.is_empty());
-    lab.pass(MINUTE);
+    lab.advance_clock(MINUTE);
     lab.assign(runner, b).unwrap();
 }
 
@@ -102,12 +102,12 @@ fn a_runner_restarts_after_any_proof_that_its_leftovers_are_gone() {
     };
     let rebooted = |lab: &mut Lab, a: HostId, _: RunnerId, _: Epoch| {
         lab.connect(a, "boot-a2", 2, vec![]);
-        assert!(lab.confirm_reboot(a, HOLD_NOT_WAITED).unwrap().is_empty());
-        lab.confirm_reboot(a, HOLD_WAITED).unwrap();
+        assert!(lab.confirm_reboot(a, WAIT_JUST_TOO_SHORT_MS).unwrap().is_empty());
+        lab.confirm_reboot(a, HOLD_EXPIRED_MS).unwrap();
     };
     let declared = |lab: &mut Lab, _: HostId, runner: RunnerId, _: Epoch| {
         let declare = DeclareRunnerDead { runner: runner.to_string(), seen: None };
-        lab.user(Command::DeclareRunnerDead(declare)).unwrap();
+        lab.apply_as_admin(Command::DeclareRunnerDead(declare)).unwrap();
     };
     for (policy, drained) in [(RestartPolicy::Always, false), (RestartPolicy::Never, true)] {
         with_leftovers(policy, drained, reported);
@@ -119,13 +119,13 @@ fn a_runner_restarts_after_any_proof_that_its_leftovers_are_gone() {
 #[test]
 fn a_runner_with_leftovers_is_not_restarted_if_its_name_is_taken() {
     let (mut lab, a, _) = two_hosts();
-    let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
+    let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
     let epoch = lab.assign(runner, a).unwrap();
     let leftovers = vec!["7 sh".to_owned()];
     lab.report(a, vec![ended(&lab, runner, epoch, Exit { leftovers, ..exit(1) })]).unwrap();
     let mut launch = lab.launch_command("web", 1);
     launch.name = Some(lab.state.runner(runner).unwrap().name.clone());
-    lab.user(Command::Launch(launch)).unwrap();
+    lab.apply_as_admin(Command::Launch(launch)).unwrap();
     let mut gone = ended(&lab, runner, epoch, exit(1));
     gone.rev += 1;
     lab.report(a, vec![gone]).unwrap();
@@ -135,7 +135,7 @@ fn a_runner_with_leftovers_is_not_restarted_if_its_name_is_taken() {
 #[test]
 fn a_kill_cancels_a_restart_that_waits_for_leftovers() {
     let (mut lab, a, _) = two_hosts();
-    let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
+    let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
     let epoch = lab.assign(runner, a).unwrap();
     let leftovers = vec!["7 sh".to_owned()];
     lab.report(a, vec![ended(&lab, runner, epoch, Exit { leftovers, ..exit(1) })]).unwrap();
@@ -148,15 +148,15 @@ fn a_kill_cancels_a_restart_that_waits_for_leftovers() {
 }
 
 #[test]
-fn p30_a_kill_after_a_restore_holds_when_a_host_lists_the_runner() {
+fn p30_a_kill_after_a_restore_still_applies_when_a_host_lists_the_runner() {
     let (mut lab, a, _) = two_hosts();
     let waiting = lab.launch("web", 1)[0];
-    let (running, epoch) = lab.placed(a, Keep, true);
+    let (running, epoch) = lab.place_runner(a, Keep, true);
     restore(&mut lab);
     lab.kill(&[waiting], false).unwrap();
     lab.kill(&[running], true).unwrap();
     let later = Epoch { index: epoch.index + 900, ..epoch };
-    let list = [waiting, running].map(|runner| lab.observed(runner, later, 3, RunnerState::Running));
+    let list = [waiting, running].map(|runner| lab.build_observation(runner, later, 3, RunnerState::Running));
     lab.connect(a, "boot-a", 2, list.to_vec());
     for runner in [waiting, running] {
         assert_eq!(shown(&lab, runner), ShownState::Stopping);
@@ -166,25 +166,25 @@ fn p30_a_kill_after_a_restore_holds_when_a_host_lists_the_runner() {
 }
 
 #[test]
-fn p30_a_kill_after_a_restore_holds_for_a_later_start_on_another_host() {
+fn p30_a_kill_after_a_restore_applies_to_a_later_start_on_another_host() {
     let (mut lab, a, b) = two_hosts();
-    let (runner, epoch) = lab.placed(a, Stop, true);
+    let (runner, epoch) = lab.place_runner(a, Stop, true);
     restore(&mut lab);
     lab.kill(&[runner], false).unwrap();
     lab.connect(a, "boot-a", 2, vec![ended(&lab, runner, epoch, because("lease_expired"))]);
     assert!(!lab.state.runner(runner).unwrap().is_live());
     let later = Epoch { index: epoch.index + 900, ..epoch };
-    lab.connect(b, "boot-b", 2, vec![lab.observed(runner, later, 3, RunnerState::Running)]);
+    lab.connect(b, "boot-b", 2, vec![lab.build_observation(runner, later, 3, RunnerState::Running)]);
     assert_eq!(shown(&lab, runner), ShownState::Stopping);
 }
 
 #[test]
-fn a_runner_whose_guessed_end_is_corrected_stays_restartable() {
+fn a_fenced_runner_that_is_later_reported_with_leftovers_stays_restartable() {
     let (mut lab, a, _) = two_hosts();
-    let (runner, epoch) = lab.placed(a, Stop, true);
-    lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
-    let left = Exit { leftovers: vec!["7 sh".into()], ..because("lease_expired") };
-    lab.connect(a, "boot-a", 2, vec![ended(&lab, runner, epoch, left)]);
+    let (runner, epoch) = lab.place_runner(a, Stop, true);
+    lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
+    let leftover_exit = Exit { leftovers: vec!["7 sh".into()], ..because("lease_expired") };
+    lab.connect(a, "boot-a", 2, vec![ended(&lab, runner, epoch, leftover_exit)]);
     let record = lab.state.runner(runner).unwrap();
     assert_eq!((record.epoch, record.settled, record.on_disconnect), (Some(epoch), false, Stop));
 }
@@ -196,7 +196,7 @@ fn refused_hello(lab: &mut Lab, host: HostId, connection: u64) -> Code {
 }
 
 #[test]
-fn p8_only_a_new_hello_of_the_boot_before_shows_a_copy() {
+fn p8_only_a_newer_connection_from_the_previous_boot_reveals_a_clone() {
     let (mut lab, a, _) = two_hosts();
     lab.connect(a, "boot-2", 5, vec![]);
     assert_eq!(refused_hello(&mut lab, a, 4), Code::StaleConnection);
@@ -206,54 +206,58 @@ fn p8_only_a_new_hello_of_the_boot_before_shows_a_copy() {
 }
 
 #[test]
-fn p8_kept_runners_of_a_cloned_host_are_not_proposed_for_confirmation() {
+fn p8_keep_runners_of_a_cloned_host_are_left_out_of_reboot_confirmation() {
     let (mut lab, a, _) = two_hosts();
-    lab.placed(a, Keep, true);
+    lab.place_runner(a, Keep, true);
     let old = lab.state.host(a).unwrap().host_epoch.unwrap();
     lab.connect(a, "boot-2", 2, vec![]);
     assert_eq!(refused_hello(&mut lab, a, 3), Code::DuplicateHost);
-    assert_eq!(query::waiting_for_boot(&lab.state, a, old), []);
+    assert_eq!(query::runners_of_boot(&lab.state, a, old), []);
     lab.cordon("a", false).unwrap();
-    assert_eq!(query::waiting_for_boot(&lab.state, a, old).len(), 1);
+    assert_eq!(query::runners_of_boot(&lab.state, a, old).len(), 1);
 }
 
 #[test]
 fn p8_each_boot_of_a_rebooting_host_is_confirmed_separately() {
     let (mut lab, a, b) = two_hosts();
-    let (first, _) = lab.placed(a, Stop, true);
-    let own = lab.state.host(a).unwrap().host_epoch.unwrap();
+    let (first, _) = lab.place_runner(a, Stop, true);
+    let boot_1 = lab.state.host(a).unwrap().host_epoch.unwrap();
     lab.connect(a, "boot-2", 2, vec![]);
-    let (second, _) = lab.placed(a, Stop, true);
-    let later = lab.state.host(a).unwrap().host_epoch.unwrap();
+    let (second, _) = lab.place_runner(a, Stop, true);
+    let boot_2 = lab.state.host(a).unwrap().host_epoch.unwrap();
     lab.connect(a, "boot-3", 3, vec![]);
     lab.connect(a, "boot-4", 4, vec![]);
     let host = lab.state.host(a).unwrap();
-    assert_eq!(query::earlier_boots(&lab.state, host), [own, later]);
-    let waits = |lab: &Lab, boot| -> Vec<_> {
-        query::waiting_for_boot(&lab.state, a, boot).iter().map(|line| line.runner).collect()
+    assert_eq!(query::earlier_boot_epochs(&lab.state, host), [boot_1, boot_2]);
+    let runners_of = |lab: &Lab, boot| -> Vec<_> {
+        query::runners_of_boot(&lab.state, a, boot).iter().map(|line| line.runner).collect()
     };
-    assert_eq!((waits(&lab, own), waits(&lab, later)), (vec![first], vec![second]));
+    assert_eq!((runners_of(&lab, boot_1), runners_of(&lab, boot_2)), (vec![first], vec![second]));
     // The first boot has been silent for long, the second has not.
     let confirm = |lab: &mut Lab, host_epoch, runner| {
         let runners = lab.covered(&[runner]);
-        let confirm =
-            stratavore_model::command::ConfirmReboot { host: a, host_epoch, waited_ms: HOLD_WAITED, runners };
-        lab.system(Command::ConfirmReboot(confirm))
+        let confirm = stratavore_model::command::ConfirmReboot {
+            host: a,
+            host_epoch,
+            waited_ms: HOLD_EXPIRED_MS,
+            runners,
+        };
+        lab.apply_as_system(Command::ConfirmReboot(confirm))
     };
-    confirm(&mut lab, own, second).unwrap();
-    assert_eq!(shown(&lab, second), ShownState::Lost, "that silence is another boot's");
-    confirm(&mut lab, own, first).unwrap();
+    confirm(&mut lab, boot_1, second).unwrap();
+    assert_eq!(shown(&lab, second), ShownState::Lost, "this runner belongs to the second boot");
+    confirm(&mut lab, boot_1, first).unwrap();
     lab.assign(first, b).unwrap();
-    confirm(&mut lab, later, second).unwrap();
+    confirm(&mut lab, boot_2, second).unwrap();
     assert_eq!(lab.state.host(a).unwrap().rebooted, None);
 }
 
 #[test]
-fn a_host_with_thousands_of_runners_gets_back_after_a_lost_connection() {
+fn a_host_with_thousands_of_runners_can_reconnect() {
     let mut lab = Lab::new();
-    lab.checked = false;
+    lab.checks_invariants = false;
     lab.create_project("web", 10_000).unwrap();
-    let a = lab.host("a", 5000);
+    let a = lab.add_connected_host("a", 5000);
     let mut runners = Vec::new();
     for _ in 0..5 {
         runners.extend(lab.launch("web", 1000));
@@ -261,25 +265,26 @@ fn a_host_with_thousands_of_runners_gets_back_after_a_lost_connection() {
     let placements = runners.iter().map(|&runner| stratavore_model::command::Placement { runner, host: a });
     for placements in placements.collect::<Vec<_>>().chunks(1000) {
         let assign = stratavore_model::command::Assign { placements: placements.to_vec() };
-        lab.system(Command::Assign(assign)).unwrap();
+        lab.apply_as_system(Command::Assign(assign)).unwrap();
     }
     let epoch = |lab: &Lab, runner| lab.state.runner(runner).unwrap().epoch.unwrap();
-    let list = runners.iter().map(|id| lab.observed(*id, epoch(&lab, *id), 2, RunnerState::Running));
+    let list = runners.iter().map(|id| lab.build_observation(*id, epoch(&lab, *id), 2, RunnerState::Running));
     lab.connect(a, "boot-a", 2, list.collect());
-    assert_eq!(lab.state.count(ShownState::Running), 5000);
+    assert_eq!(lab.state.runner_count_in(ShownState::Running), 5000);
 }
 
 #[test]
 fn p10_a_runner_that_never_started_is_queued_again() {
     for how in ["reboot", "lease_expired", "host_shutdown"] {
         let (mut lab, a, b) = two_hosts();
-        let (runner, epoch) = lab.placed(a, Keep, false);
+        let (runner, epoch) = lab.place_runner(a, Keep, false);
         if how == "reboot" {
             lab.connect(a, "boot-a2", 2, vec![]);
-            lab.confirm_reboot(a, HOLD_WAITED).unwrap();
+            lab.confirm_reboot(a, HOLD_EXPIRED_MS).unwrap();
         } else {
-            let never = Observation { started_at: None, pid: 0, ..ended(&lab, runner, epoch, because(how)) };
-            lab.report(a, vec![never]).unwrap();
+            let unstarted =
+                Observation { started_at: None, pid: 0, ..ended(&lab, runner, epoch, because(how)) };
+            lab.report(a, vec![unstarted]).unwrap();
         }
         assert_eq!(shown(&lab, runner), ShownState::Pending, "{how}");
         lab.assign(runner, b).unwrap();
@@ -287,39 +292,39 @@ fn p10_a_runner_that_never_started_is_queued_again() {
 }
 
 #[test]
-fn a_kept_runner_whose_first_report_is_its_end_stays_ended() {
+fn a_keep_runner_first_reported_as_ended_is_not_restarted() {
     let (mut lab, a, _) = two_hosts();
-    let (runner, epoch) = lab.placed(a, Keep, false);
+    let (runner, epoch) = lab.place_runner(a, Keep, false);
     lab.report(a, vec![ended(&lab, runner, epoch, because("shim_lost"))]).unwrap();
     assert_eq!(shown(&lab, runner), ShownState::Terminated);
 }
 
 #[test]
-fn p13_the_original_of_a_copied_machine_is_waited_for_as_long_as_maintenance_allowed_it() {
+fn p13_reboot_confirmation_waits_out_the_maintenance_lease_of_a_cloned_machine() {
     let (mut lab, a, _) = two_hosts();
-    let (runner, _) = lab.placed(a, Stop, true);
-    lab.maintenance(30 * MINUTE).unwrap();
-    lab.maintenance(0).unwrap();
+    let (runner, _) = lab.place_runner(a, Stop, true);
+    lab.set_maintenance(30 * MINUTE).unwrap();
+    lab.set_maintenance(0).unwrap();
     // The copy was never granted the longer lease of the maintenance window, but the original was.
     lab.connect(a, "boot-copy", 2, vec![]);
-    assert!(lab.confirm_reboot(a, HOLD_WAITED).unwrap().is_empty());
-    assert_eq!(lab.confirm_reboot(a, HOLD_WAITED + 31 * MINUTE).unwrap(), [runner]);
+    assert!(lab.confirm_reboot(a, HOLD_EXPIRED_MS).unwrap().is_empty());
+    assert_eq!(lab.confirm_reboot(a, HOLD_EXPIRED_MS + 31 * MINUTE).unwrap(), [runner]);
 }
 
 #[test]
-fn p15_a_report_that_was_long_on_its_way_does_not_hide_that_its_host_is_silent() {
+fn p15_a_delayed_report_leaves_the_runners_of_an_unreachable_host_lost() {
     let (mut lab, a, _) = two_hosts();
-    let (kept, epoch) = lab.placed(a, Keep, true);
-    let (other, other_epoch) = lab.placed(a, Keep, true);
-    lab.unreachable(a).unwrap();
+    let (kept, epoch) = lab.place_runner(a, Keep, true);
+    let (other, other_epoch) = lab.place_runner(a, Keep, true);
+    lab.mark_unreachable(a).unwrap();
     let late = [(kept, epoch), (other, other_epoch)];
-    let late = late.map(|(runner, epoch)| lab.observed(runner, epoch, 2, RunnerState::Paused));
+    let late = late.map(|(runner, epoch)| lab.build_observation(runner, epoch, 2, RunnerState::Paused));
     lab.report(a, late.to_vec()).unwrap();
     assert_eq!(shown(&lab, kept), ShownState::Lost);
     lab.kill(&[kept], true).unwrap();
     assert_eq!(shown(&lab, kept), ShownState::Failed);
     let declare = DeclareRunnerDead { runner: other.to_string(), seen: None };
-    lab.user(Command::DeclareRunnerDead(declare)).unwrap();
+    lab.apply_as_admin(Command::DeclareRunnerDead(declare)).unwrap();
     assert_eq!(shown(&lab, other), ShownState::Failed);
 }
 
@@ -328,9 +333,9 @@ fn an_adopted_runner_with_an_unknown_command_cannot_be_restarted() {
     let (mut lab, a, _) = two_hosts();
     let unknown = lab.fresh_runner_id();
     let epoch = Epoch { incarnation: 1, index: 1 };
-    lab.connect(a, "boot-a", 2, vec![lab.observed(unknown, epoch, 3, RunnerState::Running)]);
+    lab.connect(a, "boot-a", 2, vec![lab.build_observation(unknown, epoch, 3, RunnerState::Running)]);
     let adopt = AdoptRunner { runner: unknown.to_string(), project: "web".parse().unwrap(), name: None };
-    lab.user(Command::AdoptRunner(adopt)).unwrap();
+    lab.apply_as_admin(Command::AdoptRunner(adopt)).unwrap();
     let refused = lab.restart(unknown).unwrap_err();
     assert!(refused.message.contains("does not know what"), "{refused:?}");
     assert_eq!(shown(&lab, unknown), ShownState::Running);
@@ -340,7 +345,7 @@ fn an_adopted_runner_with_an_unknown_command_cannot_be_restarted() {
 fn an_unknown_runner_that_never_started_is_not_queued() {
     let (mut lab, a, _) = two_hosts();
     let (unknown, epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 1 });
-    lab.connect(a, "boot-a", 2, vec![lab.observed(unknown, epoch, 0, RunnerState::Starting)]);
+    lab.connect(a, "boot-a", 2, vec![lab.build_observation(unknown, epoch, 0, RunnerState::Starting)]);
     let unstarted =
         Observation { started_at: None, pid: 0, ..ended(&lab, unknown, epoch, because("lease_expired")) };
     lab.report(a, vec![unstarted]).unwrap();
@@ -350,33 +355,33 @@ fn an_unknown_runner_that_never_started_is_not_queued() {
 #[test]
 fn p13_maintenance_does_not_delay_the_fence_of_a_host_that_was_silent_before() {
     let (mut lab, a, b) = two_hosts();
-    let (runner, _) = lab.placed(a, Stop, true);
-    lab.unreachable(a).unwrap();
-    lab.maintenance(30 * MINUTE).unwrap();
-    lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
+    let (runner, _) = lab.place_runner(a, Stop, true);
+    lab.mark_unreachable(a).unwrap();
+    lab.set_maintenance(30 * MINUTE).unwrap();
+    lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
     // A host that reconnects during maintenance gets the longer lease too.
-    let (other, _) = lab.placed(b, Stop, true);
-    lab.unreachable(b).unwrap();
+    let (other, _) = lab.place_runner(b, Stop, true);
+    lab.mark_unreachable(b).unwrap();
     lab.reachable(b).unwrap();
     assert_eq!(query::grant_terms(&lab.state, b).unwrap().widen_ms, 30 * MINUTE);
-    assert_eq!(lab.fence(b, HOLD_WAITED, &[other]).unwrap_err().code, Code::NotCoverable);
+    assert_eq!(lab.fence(b, HOLD_EXPIRED_MS, &[other]).unwrap_err().code, Code::NotCoverable);
 }
 
 #[test]
 fn p30_after_a_restore_removing_a_host_and_declaring_it_dead_have_the_same_effect() {
     for remove in [true, false] {
         let (mut lab, a, b) = two_hosts();
-        let (stopped, _) = lab.placed(a, Stop, true);
-        let (kept, _) = lab.placed(a, Keep, true);
+        let (stopped, _) = lab.place_runner(a, Stop, true);
+        let (kept, _) = lab.place_runner(a, Keep, true);
         restore(&mut lab);
         let (host, force) = (String::from("a"), true);
-        lab.user(match remove {
+        lab.apply_as_admin(match remove {
             true => Command::RemoveHost(RemoveHost { host, force }),
             false => Command::DeclareHostDead(DeclareHostDead { host, seen: None }),
         })
         .unwrap();
         assert_eq!((shown(&lab, stopped), shown(&lab, kept)), (ShownState::Pending, ShownState::Failed));
-        assert!(lab.assign(stopped, b).is_err(), "the other host may have it");
+        assert!(lab.assign(stopped, b).is_err(), "it may already be running on the other host");
         lab.connect(b, "boot-b", 2, vec![]);
         lab.assign(stopped, b).unwrap();
     }
@@ -387,13 +392,13 @@ fn p9_restartable_work_survives_outages_and_shutdowns_and_hosts_that_cannot_star
     for reason in ["lease_expired", "host_shutdown", "shim_lost", "start_failed", "workdir_missing"] {
         for policy in [RestartPolicy::Never, RestartPolicy::OnFailure, RestartPolicy::Always] {
             let (mut lab, a, _) = two_hosts();
-            let runner = lab.launch_policy(policy).unwrap();
-            // A runner that could not even start waits from the first failure on.
-            let tried = ["start_failed", "workdir_missing"].contains(&reason);
-            let growing =
+            let runner = lab.launch_with_policy(policy).unwrap();
+            // After a failed start, even the first restart has a back-off.
+            let start_failed = ["start_failed", "workdir_missing"].contains(&reason);
+            let backoffs =
                 [1000, 2000, 4000, 8000, 16_000, 32_000, 64_000, 128_000, 256_000, 300_000, 300_000];
-            let at_once = if tried { None } else { Some(0) };
-            let waits: Vec<u64> = at_once.into_iter().chain(growing).collect();
+            let at_once = if start_failed { None } else { Some(0) };
+            let waits: Vec<u64> = at_once.into_iter().chain(backoffs).collect();
             for wait in waits.iter().copied() {
                 let epoch = lab.assign(runner, a).unwrap();
                 lab.report(a, vec![ended(&lab, runner, epoch, because(reason))]).unwrap();
@@ -401,20 +406,20 @@ fn p9_restartable_work_survives_outages_and_shutdowns_and_hosts_that_cannot_star
                 let left =
                     record.backoff_until(lab.state.now()).map_or(0, |until| until.since(lab.state.now()));
                 assert_eq!((record.state, left), (RunnerState::Pending, wait), "{reason} {policy:?}");
-                lab.pass(wait);
+                lab.advance_clock(wait);
             }
             let record = lab.state.runner(runner).unwrap();
             assert_eq!(record.restarts_in_a_row(), (waits.len() as u32, None));
-            assert_eq!(record.failed_on().next(), tried.then_some(a));
+            assert_eq!(record.hosts_that_failed_to_start().next(), start_failed.then_some(a));
         }
     }
 }
 
 #[test]
-fn a_kept_runner_whose_directory_is_missing_says_so_at_once() {
+fn a_keep_runner_whose_directory_is_missing_fails_at_once() {
     let (mut lab, a, _) = two_hosts();
-    let (runner, epoch) = lab.placed(a, Keep, false);
-    let mut failed = lab.observed(runner, epoch, 2, RunnerState::Failed);
+    let (runner, epoch) = lab.place_runner(a, Keep, false);
+    let mut failed = lab.build_observation(runner, epoch, 2, RunnerState::Failed);
     failed.exit = Some(Exit { reason: "workdir_missing".into(), ..Exit::default() });
     lab.report(a, vec![failed]).unwrap();
     let record = lab.state.runner(runner).unwrap();
@@ -422,27 +427,27 @@ fn a_kept_runner_whose_directory_is_missing_says_so_at_once() {
 }
 
 #[test]
-fn p8_the_copy_of_a_machine_does_not_take_the_originals_sessions_away() {
+fn p8_a_clone_does_not_end_the_keep_runners_of_the_original() {
     let (mut lab, a, _) = two_hosts();
-    let (kept, epoch) = lab.placed(a, Keep, true);
-    let alive = |lab: &Lab| vec![lab.observed(kept, epoch, 1, RunnerState::Running)];
-    let mut claimed = lab.observed(kept, epoch, 1000, RunnerState::Failed);
+    let (kept, epoch) = lab.place_runner(a, Keep, true);
+    let alive = |lab: &Lab| vec![lab.build_observation(kept, epoch, 1, RunnerState::Running)];
+    let mut claimed = lab.build_observation(kept, epoch, 1000, RunnerState::Failed);
     claimed.exit = Some(Exit { reason: "host_rebooted".into(), ..Exit::default() });
     lab.connect(a, "boot-copy", 2, vec![claimed]);
-    assert_eq!(lab.state.runner(kept).unwrap().lost, Some(Lost::HostRebooted));
-    // While the clone exists the original is told so, and nothing of it is dropped.
+    assert_eq!(lab.state.runner(kept).unwrap().lost, Some(LostReason::HostRebooted));
+    // While the clone is connected, the original is refused as a duplicate, but its runners are not ended.
     let original = lab.connect_command(a, "boot-a", 3, None, alive(&lab));
     assert_eq!(lab.as_host(a, Command::HostConnect(original)).unwrap_err().code, Code::DuplicateHost);
     assert!(lab.confirm_reboot(a, u64::MAX).unwrap().is_empty());
     lab.cordon("a", false).unwrap();
-    let (on_copy, _) = lab.placed(a, Stop, true);
-    lab.unreachable(a).unwrap();
+    let (on_copy, _) = lab.place_runner(a, Stop, true);
+    lab.mark_unreachable(a).unwrap();
     lab.connect(a, "boot-a", 4, alive(&lab));
     assert_eq!(shown(&lab, kept), ShownState::Running);
     let host = lab.state.host(a).unwrap();
-    assert!(host.cloned && host.cordoned, "somebody should look");
-    assert_eq!(shown(&lab, on_copy), ShownState::Lost, "the copy may still have it");
-    assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap(), [on_copy]);
+    assert!(host.cloned && host.cordoned, "the host stays flagged for an operator");
+    assert_eq!(shown(&lab, on_copy), ShownState::Lost, "it may still be running on the clone");
+    assert_eq!(lab.confirm_reboot(a, HOLD_EXPIRED_MS).unwrap(), [on_copy]);
     assert_eq!(shown(&lab, kept), ShownState::Running);
 }
 
@@ -450,33 +455,33 @@ fn p8_the_copy_of_a_machine_does_not_take_the_originals_sessions_away() {
 fn p11_a_runner_on_a_weakly_fenced_host_is_not_restarted_after_a_reboot() {
     let (mut lab, a, _) = two_hosts();
     let mut weak = lab.connect_command(a, "boot-a", 2, None, vec![]);
-    weak.facts.fence = stratavore_model::Fence::Weak;
+    weak.facts.fence = stratavore_model::KillMechanism::Weak;
     lab.as_host(a, Command::HostConnect(weak)).unwrap();
-    let (runner, _) = lab.placed(a, Stop, true);
+    let (runner, _) = lab.place_runner(a, Stop, true);
     lab.connect(a, "boot-a2", 3, vec![]);
-    lab.confirm_reboot(a, HOLD_WAITED).unwrap();
+    lab.confirm_reboot(a, HOLD_EXPIRED_MS).unwrap();
     assert_eq!(shown(&lab, runner), ShownState::Failed);
     lab.restart(runner).unwrap();
 }
 
 #[test]
 fn p22_ends_in_progress_at_finalize_follow_the_new_rules() {
-    let mut lab = lab::founded_at(5);
+    let mut lab = lab::lab_at_cluster_version(5);
     lab.create_project("web", 50).unwrap();
     let (a, _) = lab.two_hosts(9);
-    let (kept, _) = lab.placed(a, Keep, true);
-    let (stopped, _) = lab.placed(a, Stop, true);
-    let left = lab.launch_policy(RestartPolicy::Always).unwrap();
-    let epoch = lab.assign(left, a).unwrap();
+    let (kept, _) = lab.place_runner(a, Keep, true);
+    let (stopped, _) = lab.place_runner(a, Stop, true);
+    let with_leftover = lab.launch_with_policy(RestartPolicy::Always).unwrap();
+    let epoch = lab.assign(with_leftover, a).unwrap();
     let leftovers = vec!["7 sh".to_owned()];
-    lab.report(a, vec![ended(&lab, left, epoch, Exit { leftovers, ..exit(1) })]).unwrap();
+    lab.report(a, vec![ended(&lab, with_leftover, epoch, Exit { leftovers, ..exit(1) })]).unwrap();
     lab.connect(a, "boot-a2", 2, vec![]);
     let finalize = stratavore_model::command::Finalize { version: 6 };
-    lab.user(Command::Finalize(finalize)).unwrap();
-    assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap().len(), 3);
+    lab.apply_as_admin(Command::Finalize(finalize)).unwrap();
+    assert_eq!(lab.confirm_reboot(a, HOLD_EXPIRED_MS).unwrap().len(), 3);
     let state = |runner| lab.state.runner(runner).unwrap().state;
     assert_eq!(
-        [kept, stopped, left].map(state),
+        [kept, stopped, with_leftover].map(state),
         [RunnerState::Failed, RunnerState::Pending, RunnerState::Pending]
     );
 }
@@ -484,13 +489,13 @@ fn p22_ends_in_progress_at_finalize_follow_the_new_rules() {
 #[test]
 fn p14_one_host_cannot_fill_the_state_with_runners_that_it_made_up() {
     let mut lab = Lab::new();
-    lab.checked = false;
-    let a = lab.host("a", 4);
+    lab.checks_invariants = false;
+    let a = lab.add_connected_host("a", 4);
     for connection in 2..12 {
         let mut list = Vec::new();
         for _ in 0..4096 {
             let (runner, epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 2 });
-            list.push(lab.observed(runner, epoch, 2, RunnerState::Running));
+            list.push(lab.build_observation(runner, epoch, 2, RunnerState::Running));
         }
         lab.connect(a, "boot-a", connection, list);
     }
@@ -498,15 +503,15 @@ fn p14_one_host_cannot_fill_the_state_with_runners_that_it_made_up() {
 }
 
 #[test]
-fn p30_a_host_cannot_take_a_runner_that_another_one_shows_alive() {
+fn p30_a_host_cannot_claim_a_runner_that_another_host_reports_as_running() {
     let (mut lab, a, b) = two_hosts();
-    let (runner, epoch) = lab.placed(a, Keep, true);
+    let (runner, epoch) = lab.place_runner(a, Keep, true);
     restore(&mut lab);
-    lab.connect(a, "boot-a", 2, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]);
+    lab.connect(a, "boot-a", 2, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]);
     let invented = Epoch { index: epoch.index + 9000, ..epoch };
-    lab.connect(b, "boot-b", 2, vec![lab.observed(runner, invented, 0, RunnerState::Starting)]);
+    lab.connect(b, "boot-b", 2, vec![lab.build_observation(runner, invented, 0, RunnerState::Starting)]);
     let record = lab.state.runner(runner).unwrap();
     assert_eq!((record.host, record.epoch, record.want), (Some(a), Some(epoch), Want::Run));
-    assert!(query::desired(&lab.state, b).is_empty());
+    assert!(query::desired_set(&lab.state, b).is_empty());
     assert_eq!(lab.events_of(EventKind::RunnerRecovered), 1);
 }

@@ -16,15 +16,15 @@ fn the_history_of_the_first_release_has_every_command() {
 }
 
 #[test]
-fn the_history_of_version_6_ends_in_every_way_and_has_every_command_once_more() {
+fn the_history_of_version_6_has_every_kind_of_runner_end_and_every_command() {
     let lab = story::version_6();
     let runners = lab.state.runners().filter(|runner| runner.project.as_str() == "ends");
     let states: std::collections::BTreeSet<_> = runners.map(|runner| runner.shown_state().as_str()).collect();
     assert!(states.is_superset(&["failed", "lost", "pending", "terminated"].into()), "{states:?}");
     let finalized = |entry: &&Entry| matches!(&entry.command, Command::Finalize(to) if to.version == 6);
-    let since = lab.log.iter().skip_while(|entry| !finalized(entry));
-    let names: std::collections::BTreeSet<_> = since.map(|entry| entry.command.name()).collect();
-    assert_eq!(names.len(), 81, "all but the first one: {names:?}");
+    let since_finalize = lab.log.iter().skip_while(|entry| !finalized(entry));
+    let names: std::collections::BTreeSet<_> = since_finalize.map(|entry| entry.command.name()).collect();
+    assert_eq!(names.len(), 81, "every command except InitCluster: {names:?}");
 }
 
 fn hex(digest: [u8; 32]) -> String {

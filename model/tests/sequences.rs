@@ -1,6 +1,5 @@
-//! Applies long random command sequences. After every step, the invariants must hold, the state must agree
-//! with the naive reference model, and the stored rows must rebuild it. At the end, a second instance replays
-//! the log.
+//! Applies long random command sequences. After every step, the invariants must hold, the state must agree with the naive
+//! reference model, and the stored rows must rebuild it. At the end, a second instance replays the log.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,7 +12,7 @@ mod steps;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lab::{Lab, admin, founded_at};
+use lab::{Lab, admin, lab_at_cluster_version};
 use proptest::prelude::*;
 use reference::{Host, Reference, Reported};
 use shuffled::shuffle;
@@ -23,7 +22,7 @@ use stratavore_model::command::{
     Selector, Trim,
 };
 use stratavore_model::{
-    Changes, Code, Command, Entry, Epoch, EventId, Fence, HostId, HostState, LeaseBound, LogPosition,
+    Changes, Code, Command, Entry, Epoch, EventId, HostId, HostState, KillMechanism, LeaseBound, LogPosition,
     OnDisconnect, RecordedEvent, Reply, RestartPolicy, Role, Row, RunnerState, State, TokenId, apply,
     invariant,
 };
@@ -37,7 +36,7 @@ struct Token {
     revoked: bool,
 }
 
-/// The system under test, the reference, and a database written from the changes.
+/// The system under test, the reference model, and a fake database (`rows`, `events`) that stores each step's changes.
 struct Run {
     lab: Lab,
     reference: Reference,
@@ -60,7 +59,7 @@ fn outcome(reply: Result<Reply, stratavore_model::Rejected>) -> Result<(), Code>
 impl Run {
     fn new(version: u32) -> Self {
         let mut run = Self {
-            lab: founded_at(version),
+            lab: lab_at_cluster_version(version),
             reference: Reference::of(version),
             tokens: Vec::new(),
             requests: Vec::new(),
@@ -106,7 +105,7 @@ impl Run {
             Step::Unreachable { host } => {
                 if let Some(at) = self.with_epoch(host) {
                     let id = self.reference.hosts[at].id;
-                    assert_eq!(outcome(self.lab.unreachable(id)), self.reference.unreachable(at));
+                    assert_eq!(outcome(self.lab.mark_unreachable(id)), self.reference.unreachable(at));
                 }
             }
             Step::Reachable { host } => {
@@ -129,10 +128,10 @@ impl Run {
             | Step::Maintain { .. }
             | Step::StopWaitingForHost { .. } => self.fence(step),
             Step::JoinNode { .. } | Step::RemoveNode { .. } | Step::Finalize { .. } => self.members(step),
-            Step::Pass { ms } => self.lab.pass(ms),
+            Step::Pass { ms } => self.lab.advance_clock(ms),
             Step::Trim => {
                 let events = EventRetention { age_ms: 0, count: 1500, bytes: 0 };
-                self.lab.system(Command::Trim(Trim { elapsed_ms: 60_000, events })).unwrap();
+                self.lab.apply_as_system(Command::Trim(Trim { elapsed_ms: 60_000, events })).unwrap();
             }
         }
     }
@@ -153,7 +152,7 @@ impl Run {
         launch.spec.hold_ms = if count == 1 { 30_000 } else { 0 };
         launch.spec.restart = restart;
         let policy = (stop, launch.spec.hold_ms, restart);
-        let request = request.then(|| self.lab.v7(0));
+        let request = request.then(|| self.lab.request_id_with_age(0));
         let reply = self.lab.apply(admin(), request, Command::Launch(launch.clone())).reply;
         let theirs = outcome(reply.clone().into_result());
         assert_eq!(theirs, self.reference.launch(at, &launch.ids, slots, no_queue, policy));
@@ -202,8 +201,7 @@ impl Run {
         self.reference.follow_host_count();
     }
 
-    /// `upto`: how much of the log the agent has seen, in 255ths; `list`: a bit mask of the runners it
-    /// reports.
+    /// `upto`: how much of the log the agent has seen, in 255ths; `list`: a bit mask of the runners it reports.
     fn connect(
         &mut self,
         host: usize,
@@ -248,7 +246,7 @@ impl Run {
         let mut command =
             self.lab.connect_command(record.id, &format!("boot-{boot}"), connection, seen, observations);
         if weak {
-            command.facts.fence = Fence::Weak;
+            command.facts.fence = KillMechanism::Weak;
         }
         let theirs = outcome(self.lab.as_host(record.id, Command::HostConnect(command)));
         let when = (self.lab.index, self.lab.now.0, weak);
@@ -257,7 +255,7 @@ impl Run {
 
     fn observation(&self, seen: Reported) -> stratavore_model::command::Observation {
         let epoch = Epoch { incarnation: 1, index: seen.epoch };
-        self.lab.observed(seen.runner, epoch, seen.rev, seen.state)
+        self.lab.build_observation(seen.runner, epoch, seen.rev, seen.state)
     }
 
     fn assign(&mut self, runner: u16, host: u8) {
@@ -265,9 +263,9 @@ impl Run {
         let queued: Vec<_> = (0..self.reference.runners.len())
             .filter(|at| self.reference.runners[*at].state == RunnerState::Pending)
             .collect();
-        let anyone = pick(&self.reference.runners, runner);
+        let any = pick(&self.reference.runners, runner);
         let Some(at) =
-            pick(&queued, runner).map(|at| queued[at]).filter(|_| !runner.is_multiple_of(8)).or(anyone)
+            pick(&queued, runner).map(|at| queued[at]).filter(|_| !runner.is_multiple_of(8)).or(any)
         else {
             return;
         };
@@ -277,7 +275,7 @@ impl Run {
         let mine = self.reference.assign(at, host, (self.lab.index, self.lab.now.0));
         assert_eq!(theirs, mine);
         if mine {
-            assert_eq!(invariant::check_placed(&self.lab.state, id), []);
+            assert_eq!(invariant::check_host_capacity(&self.lab.state, id), []);
             assert!(self.reference.used(host) <= self.reference.hosts[host].slots);
         }
     }
@@ -299,11 +297,11 @@ impl Run {
         assert_eq!(theirs, self.reference.report(host, seen, self.lab.now.0));
     }
 
-    /// Picks a host: usually one for which `holds` is true, sometimes any.
-    fn host_where(&self, number: u8, holds: impl Fn(usize) -> bool) -> Option<usize> {
-        let some: Vec<_> = (0..self.reference.hosts.len()).filter(|at| holds(*at)).collect();
-        let anyone = pick(&self.reference.hosts, number);
-        pick(&some, number).map(|at| some[at]).filter(|_| !number.is_multiple_of(8)).or(anyone)
+    /// Picks a host: usually one for which `wanted` is true, sometimes any.
+    fn host_where(&self, number: u8, wanted: impl Fn(usize) -> bool) -> Option<usize> {
+        let matching: Vec<_> = (0..self.reference.hosts.len()).filter(|at| wanted(*at)).collect();
+        let any = pick(&self.reference.hosts, number);
+        pick(&matching, number).map(|at| matching[at]).filter(|_| !number.is_multiple_of(8)).or(any)
     }
 
     fn with_epoch(&self, host: u8) -> Option<usize> {
@@ -316,7 +314,7 @@ impl Run {
             Step::KillProject { project } => {
                 let at = usize::from(project) % self.reference.projects.len();
                 let selector = Selector::Project(self.reference.projects[at].name.parse().unwrap());
-                let theirs = outcome(self.lab.user(Command::Kill(Kill { selector, force: false })));
+                let theirs = outcome(self.lab.apply_as_admin(Command::Kill(Kill { selector, force: false })));
                 assert_eq!(theirs, self.reference.kill_project(at));
             }
             Step::Kill { runner, force } => {
@@ -339,13 +337,15 @@ impl Run {
             Step::Cordon { host, cordoned } => {
                 let Some(at) = pick(&self.reference.hosts, host) else { return };
                 let host = self.reference.hosts[at].id.to_string();
-                let theirs = outcome(self.lab.user(Command::CordonHost(CordonHost { host, cordoned })));
+                let theirs =
+                    outcome(self.lab.apply_as_admin(Command::CordonHost(CordonHost { host, cordoned })));
                 assert_eq!(theirs, self.reference.cordon(at, cordoned));
             }
             Step::RemoveHost { host, force } => {
                 let Some(at) = pick(&self.reference.hosts, host) else { return };
                 let host = self.reference.hosts[at].id.to_string();
-                let theirs = outcome(self.lab.user(Command::RemoveHost(RemoveHost { host, force })));
+                let theirs =
+                    outcome(self.lab.apply_as_admin(Command::RemoveHost(RemoveHost { host, force })));
                 assert_eq!(theirs, self.reference.remove_host(at, force, self.lab.now.0));
             }
             _ => {}
@@ -355,7 +355,7 @@ impl Run {
     fn create_token(&mut self, ttl_ms: u64) {
         let create = CreateToken { ttl_ms, ..self.lab.token_command(Role::User) };
         let (id, ttl) = (create.id, if ttl_ms == 0 { 300_000 } else { ttl_ms });
-        self.lab.user(Command::CreateToken(create)).unwrap();
+        self.lab.apply_as_admin(Command::CreateToken(create)).unwrap();
         self.tokens.push(Token { id, expires: self.lab.now.0 + ttl, used_by: None, revoked: false });
     }
 
@@ -394,10 +394,10 @@ impl Run {
         let expected = if token.used_by.is_some() { Err(Code::TokenUsed) } else { Ok(()) };
         token.revoked |= token.used_by.is_none();
         let revoke = Command::RevokeToken(RevokeToken { id: token.id });
-        assert_eq!(outcome(self.lab.user(revoke)), expected);
+        assert_eq!(outcome(self.lab.apply_as_admin(revoke)), expected);
     }
 
-    /// Writes what raft would write.
+    /// Stores the pending changes in the fake database, as the `raft` crate would in the real one.
     fn write(&mut self) {
         let changes = self.lab.changes.take();
         for (key, row) in changes.row_refs() {
@@ -409,9 +409,9 @@ impl Run {
         }
         for event in changes.events() {
             let known = self.events.insert(event.id, event.clone());
-            assert_eq!(known, None, "an event number was given twice");
+            assert_eq!(known, None, "two events have the same id");
         }
-        if let Some(before) = changes.trim_events_before() {
+        if let Some(before) = changes.first_kept_event() {
             self.events = self.events.split_off(&before);
         }
     }
@@ -428,7 +428,7 @@ impl Run {
     }
 }
 
-/// The log applied by another instance.
+/// Applies the log to a new state, and returns that state and the events.
 fn replay(log: &[Entry], term: u64) -> (State, Vec<Arc<RecordedEvent>>) {
     let (mut state, mut changes) = (State::new(), Changes::new());
     let mut events = Vec::new();
@@ -466,15 +466,15 @@ proptest! {
             }
         }
         assert_eq!(run.reopened(), run.lab.state);
-        let (twin, events) = replay(&run.lab.log, run.lab.term);
-        assert_eq!(twin.digest(), run.lab.state.digest());
-        assert_eq!(&twin, &run.lab.state);
+        let (replayed, events) = replay(&run.lab.log, run.lab.term);
+        assert_eq!(replayed.digest(), run.lab.state.digest());
+        assert_eq!(&replayed, &run.lab.state);
         assert!(run.events.values().all(|event| events.contains(event)));
     }
 
-    /// Nobody outside can make apply panic or break an invariant, whatever the order and the actor.
+    /// No order of entries and no actor can make `apply` panic or break an invariant.
     #[test]
-    fn a_shuffled_log_is_refused_in_part_and_breaks_nothing(
+    fn a_shuffled_log_causes_no_panic_and_breaks_no_invariant(
         version in versions(),
         steps in steps(),
         seed in any::<u64>(),
@@ -486,7 +486,7 @@ proptest! {
         let mut log = run.lab.log.clone();
         shuffle(&mut log[1..], seed);
         let mut other = Lab::empty();
-        other.checked = false;
+        other.checks_invariants = false;
         for (at, entry) in log.iter().enumerate() {
             let reply = other.apply_entry(entry).reply;
             let code = reply.rejected().map(|rejected| rejected.code);

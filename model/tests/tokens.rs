@@ -10,12 +10,12 @@ use stratavore_model::{Code, Command, Role};
 const FARM: usize = 20_000;
 
 #[test]
-fn the_largest_farm_can_join_in_one_go_and_once_more() {
+fn the_token_limit_lets_every_host_of_the_largest_cluster_join_twice() {
     let mut lab = Lab::new();
-    lab.checked = false;
+    lab.checks_invariants = false;
     for _ in 0..2 * FARM {
-        lab.token(Role::Host);
+        lab.create_token(Role::Host);
     }
     let one_more = Command::CreateToken(lab.token_command(Role::Host));
-    assert_eq!(lab.user(one_more).unwrap_err().code, Code::TooMany);
+    assert_eq!(lab.apply_as_admin(one_more).unwrap_err().code, Code::TooMany);
 }

@@ -1,4 +1,4 @@
-//! Computes the next occurrence of a cron pattern, for scheduled launches.
+//! Computes the next occurrence of a cron pattern, for commands that the cluster launches on a schedule.
 
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::Timestamp;
@@ -10,23 +10,26 @@ use crate::time_zone;
 const PATTERN_BYTES_MAX: usize = 256;
 
 /// The first time after `now` that matches `pattern` in the time zone `zone`, or `None` if there is none.
-pub fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Rejected> {
-    let bad_pattern = |why: String| {
+pub fn next_occurrence(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Rejected> {
+    let bad_pattern = |reason: String| {
         Rejected::bad_argument(
             "cron",
-            format!("that is not a cron pattern: {why}"),
+            format!("that is not a cron pattern: {reason}"),
             "write minute, hour, day, month and weekday, like '0 3 * * mon-fri'",
         )
     };
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(bad_pattern(format!("it has more than {PATTERN_BYTES_MAX} bytes")));
     }
-    // Handle daylight saving time as Vixie cron does: a fixed time of day fires once on the day of a change,
-    // and a pattern with a wildcard keeps its interval.
+    // When the clocks change for daylight saving time, behave like the classic Unix cron (Vixie cron). A pattern with a fixed
+    // time of day fires exactly once on that day. A pattern with a wildcard, such as `*/30 * * * *`, keeps firing at its usual
+    // interval.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
     let cron = parser.parse(pattern).map_err(|error| bad_pattern(error.to_string()))?;
     let zone = time_zone::find(zone)?;
-    let now = Timestamp::from_second(id::millis(now) / 1000).ok().map(|now| now.to_zoned_datetime(zone));
+    // `millis_to_proto` only converts the milliseconds to an `i64`.
+    let now_unix_seconds = id::millis_to_proto(now) / 1000;
+    let now = Timestamp::from_second(now_unix_seconds).ok().map(|now| now.to_zoned_datetime(zone));
     let includes_now = false;
     let next = now.and_then(|now| cron.find_next_occurrence(&now, includes_now).ok());
     Ok(next.and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok()).map(Millis))
@@ -37,21 +40,26 @@ mod tests {
     use super::*;
 
     /// How often `pattern` fires in Berlin's time zone during `span`.
-    fn times(pattern: &str, span: [&str; 2]) -> usize {
+    fn count_occurrences(pattern: &str, span: [&str; 2]) -> usize {
         let [from, to] =
             span.map(|text| Millis(text.parse::<Timestamp>().unwrap().as_millisecond().unsigned_abs()));
-        let all = std::iter::successors(Some(from), |now| next(pattern, "Europe/Berlin", *now).unwrap());
-        all.skip(1).take_while(|at| *at <= to).take(1000).count()
+        let from_and_occurrences =
+            std::iter::successors(Some(from), |now| next_occurrence(pattern, "Europe/Berlin", *now).unwrap());
+        from_and_occurrences.skip(1).take_while(|at| *at <= to).take(1000).count()
     }
 
     #[test]
     fn daylight_saving_changes_neither_skip_nor_repeat_occurrences() {
-        for (day, hours) in [
+        for (day, hours_in_day) in [
             (["2027-03-28T00:00+01", "2027-03-29T00:00+02"], 23),
             (["2027-10-31T00:00+02", "2027-11-01T00:00+01"], 25),
         ] {
-            assert_eq!((times("30 2 * * *", day), times("*/30 * * * *", day)), (1, 2 * hours));
+            assert_eq!(
+                (count_occurrences("30 2 * * *", day), count_occurrences("*/30 * * * *", day)),
+                (1, 2 * hours_in_day)
+            );
         }
-        assert_eq!(next("0 0 30 2 *", "", Millis(1)), Ok(None));
+        // 30 February never occurs.
+        assert_eq!(next_occurrence("0 0 30 2 *", "", Millis(1)), Ok(None));
     }
 }

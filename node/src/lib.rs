@@ -1,25 +1,28 @@
-//! A node of the control plane, the program `stratavored`. It serves the gRPC API, lets new members join, and
-//! talks to agents over QUIC. While it is the Raft leader, it also places runners on hosts and decides which
-//! hosts are alive. A runner is one command on a host, and an agent is the process that manages a host.
+//! The program `stratavored`, which is one *node* of a Raft cluster. The cluster runs commands on machines called *hosts*. Each
+//! such command is a *runner*, and each host is managed by a daemon, the *host agent*.
 //!
-//! The code follows two patterns. A request becomes a *proposal*: a command that Raft replicates and every
-//! node applies. Background work runs in *level-triggered loops*, which wait for a change of the applied
-//! state, compare that with what should be, and act. A node that is killed and restarted therefore loses
-//! nothing but its connections.
+//! A node serves the gRPC API, admits new nodes, hosts and users to the cluster, and talks to the host agents over QUIC. While it
+//! is the Raft leader, it also places runners on hosts and decides which hosts are alive.
 //!
-//! Only `history` uses SQL or a message broker, and only the `raft` crate uses openraft and RocksDB. There is
-//! no `unsafe` code. Every port uses TLS, except the Prometheus port on loopback and, if so configured, the
-//! `web` port behind a reverse proxy.
+//! The code follows two patterns. First, a request becomes a *proposal*: a change that Raft replicates and every node applies to
+//! its copy of the state. Second, background work runs in *level-triggered loops*. Such a loop wakes when the state changes,
+//! compares the state with what should be the case, and acts on the difference. Both patterns rely only on the replicated state,
+//! so a node that is killed and restarted loses nothing but its connections.
 //!
-//! The diagram shows how data flows between the parts. `ingest` commits the agents' reports, and `dispatch`
-//! sends the agents their instructions. A *renewal* is a host's sign of life. A host's *gateway* is the node
-//! to which its agent is connected.
+//! Only the `history` module uses SQL or a message broker, and only the `raft` crate uses openraft and RocksDB. There is no
+//! `unsafe` code. Every port uses TLS, with two exceptions: the Prometheus port on loopback, and the `web` port if it is
+//! configured to run behind a reverse proxy.
+//!
+//! The diagram shows how data flows between the parts. `ingest` commits the host agents' reports, and `dispatch` sends the host
+//! agents their instructions. `join` admits newcomers to the cluster, and `link` holds the connections to the host agents.
+//! `watches` are API calls that stream changes to clients. A *renewal* is a host's sign of life. A host's *gateway* is the node
+//! to which its host agent is connected.
 //!
 //! ```text
 //!  listen (TLS) -> grpc -> api ------> raft::Handle <------ leader (placement, liveness, timers, membership)
 //!                       -> join -----------^  |
 //!  link (QUIC) ----------> ingest ---------'  '--> dispatch, events, watches (changes of the applied state)
-//!  peer (other nodes) <--> raft, renewals to the leader, terminals to the gateway of a host
+//!  peer (other nodes) <--> Raft messages, renewals (forwarded to the leader), terminal I/O (forwarded to a host's gateway)
 //! ```
 
 mod address;

@@ -1,9 +1,9 @@
-//! `stratavored`.
+//! The entry point of `stratavored`, the server that runs on each node of the Raft cluster.
 
 use std::process::ExitCode;
 
-/// A node under load spends a fifth of its time in small allocations; this allocator needs 13 % less processor time for a
-/// durable write than the C library's, and no more memory.
+/// A node under load spends a fifth of its time on small allocations. With mimalloc, handling a write request takes 13 % less
+/// processor time than with the C library's allocator, and memory use does not grow.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

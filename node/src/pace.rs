@@ -1,27 +1,27 @@
-//! Takes batches from a channel at a limited rate. After an idle period the first item is taken at once; in a
-//! busy period items accumulate until the pause is over.
+//! Takes batches from a channel at a limited rate, by pausing after each batch. Items that arrive during the
+//! pause accumulate for the next batch. An item that arrives after the pause is taken at once.
 
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The pacing of one consumer.
+/// Limits how often one consumer takes a batch.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct Pacer {
     pause: Duration,
     /// Nothing is taken before this time.
     paused_until: Option<Instant>,
 }
 
-impl Pace {
+impl Pacer {
     /// Leaves at least `pause` between two batches.
     pub(crate) const fn new(pause: Duration) -> Self {
         Self { pause, paused_until: None }
     }
 
     /// Waits until the pause is over and an item is available, then moves up to `limit` items into `batch`.
-    /// Returns their number, which is 0 if all senders are gone. Cancel-safe.
+    /// Returns the number of items moved, which is 0 if all senders are gone. Cancel-safe.
     pub(crate) async fn next_batch<T>(
         &mut self,
         items: &mut mpsc::Receiver<T>,
@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn there_is_no_wait_at_first_or_after_the_pause() {
         let now = Instant::now();
-        let mut pace = Pace::new(PAUSE);
+        let mut pace = Pacer::new(PAUSE);
         assert_eq!(pace.pause_end(now), None);
         pace.paused_until = Some(now + PAUSE);
         assert_eq!(pace.pause_end(now), Some(now + PAUSE));
@@ -62,7 +62,7 @@ mod tests {
     #[tokio::test]
     async fn items_are_batched_and_a_cancelled_wait_loses_none() {
         let (sender, mut items) = mpsc::channel(100);
-        let (mut pace, mut batch) = (Pace::new(PAUSE), Vec::new());
+        let (mut pace, mut batch) = (Pacer::new(PAUSE), Vec::new());
         let began = Instant::now();
         sender.send(0).await.unwrap();
         assert_eq!(pace.next_batch(&mut items, &mut batch, 100).await, 1);
@@ -71,7 +71,7 @@ mod tests {
         }
         tokio::select! {
             biased;
-            _ = pace.next_batch(&mut items, &mut batch, 100) => panic!("it waits for its turn"),
+            _ = pace.next_batch(&mut items, &mut batch, 100) => panic!("a batch was taken during the pause"),
             () = std::future::ready(()) => {}
         }
         assert_eq!(pace.next_batch(&mut items, &mut batch, 100).await, 10);

@@ -1,6 +1,6 @@
-//! Fetches a project's `.stratavore.yaml` from a host that has the project's directory. A node does this
-//! before it proposes a launch, so that the state machine knows the file's limits and the user sees its
-//! warnings.
+//! Fetches the *project file*, `.stratavore.yaml`, from a host that has the project's directory. A node does this before it
+//! proposes a *launch*, a request to run a command. The Raft state machine can then apply the file's quotas and its limits on AI
+//! model tokens, and the user sees any warnings about the file.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use stratavore_model::{Actor, HostId, HostRecord, HostState, NodeId, ProjectFile
 use stratavore_model::{Rejected, RunnerSpec, State, query};
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
 use stratavore_raft::Handle;
-use stratavore_settings::project::NAME;
+use stratavore_settings::project::NAME as FILE_NAME;
 
 use crate::convert;
 use crate::link::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::peer::terminal::HostRoute;
 
-/// The feature that a host advertises if its agent can answer this request.
+/// The feature that a host advertises if it can answer a request for the project file.
 const FEATURE: &str = "project-file";
 /// The most hosts that are considered for one launch.
 const HOSTS_MAX: usize = 32;
-/// Several hosts are asked concurrently, so that an unresponsive one does not delay the launch.
+/// How many hosts are asked at the same time, so that one unresponsive host does not delay the launch.
 const CONCURRENT_REQUESTS: usize = 3;
 /// How long to wait for a usable answer, from all hosts together.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,38 +35,40 @@ pub(crate) struct ProjectFiles {
     pub(crate) raft: Handle,
     /// The connections from hosts to this node.
     pub(crate) hub: Hub,
-    /// The connections to other nodes, through which their hosts are reached.
+    /// The connections to other nodes. A host that is connected to another node is reached through that node.
     pub(crate) channels: Channels,
 }
 
 /// The project file and the warnings about it.
 #[derive(Debug, Default)]
-pub(crate) struct HostReplies {
-    /// None: no host that has the directory has answered.
+pub(crate) struct FetchedProjectFile {
+    /// `None` if no host that has the directory has answered.
     pub(crate) file: Option<ProjectFile>,
     pub(crate) warnings: Vec<String>,
 }
 
 /// Whether a launch uses the project's directory on the hosts, rather than an empty directory or files that
-/// were uploaded or copied for it.
-pub(crate) fn is_on_hosts(state: &State, spec: &RunnerSpec) -> bool {
+/// were uploaded or copied for the launch.
+pub(crate) fn uses_project_dir_on_hosts(state: &State, spec: &RunnerSpec) -> bool {
+    // A launch that resumes a coding-agent session uses the settings with which the session was created.
     let resumed =
         spec.session.as_ref().filter(|session| session.resumes).and_then(|session| state.session(session.id));
     let session = resumed.map_or(&spec.session, |row| &row.spec.session);
+    // `origin` is set if the files come from a user's upload or from another session. A scratch workspace is an empty directory.
     session.as_ref().is_none_or(|session| session.origin.is_none() && session.workspace != Workspace::Scratch)
 }
 
 impl ProjectFiles {
-    /// Reads the file from the first host that answers and has the directory.
+    /// Reads the file from the first host that answers and has the directory. `person` is the user who asked for the launch.
     ///
     /// # Errors
-    /// The file cannot be used, so its limits are not known.
+    /// Fails if the host reports that the file cannot be used, because the limits in the file are then unknown.
     pub(crate) async fn read(
         &self,
         person: &Actor,
         project: &ProjectName,
         spec: &RunnerSpec,
-    ) -> Result<HostReplies, Rejected> {
+    ) -> Result<FetchedProjectFile, Rejected> {
         let (hosts, path) = self.raft.read(|state| {
             (
                 hosts_to_ask(state, project, spec),
@@ -74,29 +76,31 @@ impl ProjectFiles {
             )
         });
         let directory = if spec.workdir.is_empty() { &path } else { &spec.workdir };
-        let asked = hosts.into_iter().map(|host| Box::pin(self.ask(host, person, directory)));
-        let mut answers =
-            futures::stream::iter(asked).buffer_unordered(CONCURRENT_REQUESTS).filter_map(std::future::ready);
+        let requests = hosts.into_iter().map(|host| Box::pin(self.ask_host(host, person, directory)));
+        let mut answers = futures::stream::iter(requests)
+            .buffer_unordered(CONCURRENT_REQUESTS)
+            .filter_map(std::future::ready);
         let Ok(answer) = tokio::time::timeout(TIMEOUT, answers.next()).await else {
-            let warning =
-                format!("a host does not answer, so {NAME}, if there is one, is used as it was last read");
-            return Ok(HostReplies { file: None, warnings: vec![warning] });
+            let warning = format!(
+                "a host does not answer, so the last known version of {FILE_NAME} is used, if there is one"
+            );
+            return Ok(FetchedProjectFile { file: None, warnings: vec![warning] });
         };
-        let Some((host, reply)) = answer else { return Ok(HostReplies::default()) };
+        let Some((host, reply)) = answer else { return Ok(FetchedProjectFile::default()) };
         if reply.error.is_empty() {
-            let file = convert::project::file_of(reply.file.unwrap_or_default());
-            return Ok(HostReplies { file: Some(file), warnings: reply.warnings });
+            let file = convert::project::project_file_from_proto(reply.file.unwrap_or_default());
+            return Ok(FetchedProjectFile { file: Some(file), warnings: reply.warnings });
         }
         let message = format!(
-            "{}/{NAME} on host {host} cannot be used: {}",
+            "{}/{FILE_NAME} on host {host} cannot be used: {}",
             directory.trim_end_matches('/'),
             reply.error
         );
         Err(Rejected::bad_argument("spec.file", message, "correct that file; nothing was launched"))
     }
 
-    /// Asks one host. Returns its name and its reply if it has the directory.
-    async fn ask(
+    /// Asks one host for the file. Returns the host's name and reply if the host has the directory.
+    async fn ask_host(
         &self,
         host: HostId,
         person: &Actor,
@@ -117,8 +121,9 @@ impl ProjectFiles {
     }
 }
 
-/// If the launch names a host, only that one is asked. Otherwise the hosts of the project's runners come first, and then
-/// the others that take new runners. All of these must have the launch's labels.
+/// Returns the hosts to ask for the file. If the launch names a host, only that host is asked. Otherwise the hosts that already
+/// run commands of the project come first, followed by the other hosts that accept new commands. Hosts of both kinds must have
+/// the labels that the launch requires.
 fn hosts_to_ask(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Vec<HostId> {
     let can_answer = |host: &&HostRecord| {
         host.state == HostState::Ready && host.features.iter().any(|feature| feature == FEATURE)
@@ -130,10 +135,16 @@ fn hosts_to_ask(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Vec<
             .map(|host| host.id)
             .collect();
     }
-    let in_use = state.runners_of(project).take(HOSTS_MAX).filter_map(|runner| state.host(runner.host?));
+    let project_hosts =
+        state.live_runners_of(project).take(HOSTS_MAX).filter_map(|runner| state.host(runner.host?));
     let has_labels =
         |host: &&HostRecord| spec.labels.iter().all(|(key, value)| host.labels.get(key) == Some(value));
     let mut seen = BTreeSet::new();
-    let all = in_use.chain(state.placeable().map(|(host, _)| host)).filter(has_labels);
-    all.filter(|host| seen.insert(host.id)).take(HOSTS_MAX).filter(can_answer).map(|host| host.id).collect()
+    let candidates = project_hosts.chain(state.placeable_hosts().map(|(host, _)| host)).filter(has_labels);
+    candidates
+        .filter(|host| seen.insert(host.id))
+        .take(HOSTS_MAX)
+        .filter(can_answer)
+        .map(|host| host.id)
+        .collect()
 }

@@ -10,13 +10,16 @@ use crate::convert::id;
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Proposes `entry` until its outcome is known. A retry may commit the entry twice, so it must be idempotent:
-/// either it has a request id, by which the cluster recognises a repetition (rule P25 in docs/protocol.md), or
-/// it is a host's report about a runner. Dropping the future stops the retries.
+/// Proposes `entry` until its outcome is known. Dropping the future stops the retries.
+///
+/// A retry might commit the entry twice, so the entry must be idempotent. These kinds of entry qualify:
+///
+/// - an entry with a request id, by which the cluster recognises a repetition (rule P25 in docs/protocol.md);
+/// - a host's report on the state of a command that it runs.
 ///
 /// # Errors
-/// A permanent error, or the last error when `max_wait` is over.
-pub(crate) async fn until_committed(
+/// Returns a permanent error at once. Returns a transient error only after `max_wait` has passed.
+pub(crate) async fn propose_until_committed(
     raft: &Handle,
     mut entry: Entry,
     max_wait: Duration,
@@ -30,14 +33,14 @@ pub(crate) async fn until_committed(
         if !is_transient(&error) || Instant::now() >= deadline {
             return Err(error);
         }
-        tracing::debug!(%error, command = entry.command.name(), "proposed again");
+        tracing::debug!(%error, command = entry.command.name(), "the proposal failed and will be retried");
         tokio::time::sleep(RETRY_PAUSE).await;
-        // The entry carries the wall time of its proposal.
+        // `at` is the wall-clock time of the proposal, so it is updated for each attempt.
         entry.at = id::now();
     }
 }
 
-/// Whether another attempt may succeed: an election is in progress, or the answer was lost.
+/// Whether another attempt might succeed, because an election is in progress or the leader's response was lost.
 pub(crate) const fn is_transient(error: &ProposeError) -> bool {
     matches!(error, ProposeError::NotLeader { .. } | ProposeError::Unknown(_))
 }

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flush_arrives_without_another_write() {
+    async fn a_flush_delivers_the_data_without_a_further_write() {
         let (near, mut far) = tokio::io::duplex(64);
         let mut near = Gather::new(near);
         near.write_all(b"alone").await.unwrap();

@@ -31,7 +31,7 @@ pub const CLUSTER_TIME: &str = "cluster_time_unix_ms";
 /// The ALPN name of the agent protocol. It changes only with an incompatible protocol.
 pub const AGENT_ALPN: &[u8] = b"stratavore-agent/1";
 
-/// Versions of the agent protocol this build speaks.
+/// The oldest version of the agent protocol that this build supports.
 pub const AGENT_PROTOCOL_MIN: u32 = 1;
-/// Versions of the agent protocol this build speaks.
+/// The newest version of the agent protocol that this build supports.
 pub const AGENT_PROTOCOL_MAX: u32 = 1;

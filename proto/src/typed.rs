@@ -1,5 +1,5 @@
 //! Delivers what a user types to a runner's terminal exactly once, over connections that may break. The sender (the caller) numbers the
-//! bytes and keeps them in [`Typing`] until the host confirms them; the host records in [`Taken`] how many it has received. Input sent this
+//! bytes and keeps them in [`Typing`] until the host confirms them; the host records in [`AcceptedInput`] how many it has received. Input sent this
 //! way is "counted". Nodes and agents of the first release only forward bytes, so a route through one is "uncounted". An "input" is
 //! everything that one caller types under one random id. This module does no I/O and reads no clock.
 
@@ -83,23 +83,23 @@ impl Typing {
         self.buffer.extend(bytes);
     }
 
-    /// No more will be typed, and the program must be told.
+    /// Marks the end of the input. A `CloseInput` message follows the remaining bytes.
     pub fn finish(&mut self) {
         if self.end == End::Open {
             self.end = End::Reached;
         }
     }
 
-    /// A connection is established; `taken` is what the host reported in its `AttachReady`. Returns the number of bytes whose arrival is
-    /// unknown: they are discarded, since they might arrive twice.
-    pub fn opened(&mut self, taken: Option<u64>) -> usize {
+    /// Call this for each new connection. `taken` is the byte count in the host's `AttachReady`, or `None` on an uncounted route.
+    /// Returns the number of bytes that may have been lost. They are discarded, since resending could deliver them twice.
+    pub fn on_connected(&mut self, taken: Option<u64>) -> usize {
         self.sent = 0;
         if self.end == End::Sent {
             self.end = End::Reached;
         }
         self.route = if taken.is_some() { Route::Counted } else { Route::Uncounted };
         let sent_uncounted = std::mem::take(&mut self.sent_uncounted);
-        if taken.is_some_and(|taken| self.taken(taken)) {
+        if taken.is_some_and(|taken| self.acknowledge_upto(taken)) {
             return sent_uncounted;
         }
         let maybe_lost = self.ever_sent;
@@ -110,17 +110,17 @@ impl Typing {
     }
 
     /// Records that the host has everything before `offset`. Returns false if `offset` is outside the sent, unconfirmed range.
-    pub fn taken(&mut self, offset: u64) -> bool {
+    pub fn acknowledge_upto(&mut self, offset: u64) -> bool {
         let received = offset.checked_sub(self.start).and_then(|received| usize::try_from(received).ok());
         let received = received.filter(|received| *received <= self.ever_sent);
         received.map(|received| self.discard_front(received)).is_some()
     }
 
-    fn discard_front(&mut self, first: usize) {
-        drop(self.buffer.drain(..first));
-        self.start += first as u64;
-        self.sent = self.sent.saturating_sub(first);
-        self.ever_sent = self.ever_sent.saturating_sub(first);
+    fn discard_front(&mut self, count: usize) {
+        drop(self.buffer.drain(..count));
+        self.start += count as u64;
+        self.sent = self.sent.saturating_sub(count);
+        self.ever_sent = self.ever_sent.saturating_sub(count);
     }
 
     /// The next message for the current connection.
@@ -140,7 +140,7 @@ impl Typing {
         if self.route == Route::Counted {
             return Some(Message::Typed(AttachTyped { offset, data: data.into() }));
         }
-        // Its arrival will never be confirmed.
+        // On an uncounted route the host never confirms, so do not keep the bytes.
         self.sent_uncounted += data.len();
         self.discard_front(until);
         Some(Message::Input(data.into()))
@@ -163,14 +163,14 @@ impl Typing {
         self.route == Route::Counted
     }
 
-    /// Bytes that the host may not have.
+    /// The number of buffered bytes, which the host has not confirmed yet.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.buffer.len()
     }
 
     /// Discards the unconfirmed input and returns its size. Call it when another caller has taken over the keyboard.
-    pub fn give_up(&mut self) -> usize {
+    pub fn discard_unconfirmed(&mut self) -> usize {
         let lost = self.buffer.len();
         self.discard_front(lost);
         lost
@@ -179,21 +179,21 @@ impl Typing {
 
 /// How much of each input a host has accepted.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct AcceptedInput {
     /// Most recently used last.
     inputs: VecDeque<(String, u64)>,
 }
 
-impl Taken {
+impl AcceptedInput {
     /// How much of the input has arrived; `None` for an unknown input.
     #[must_use]
-    pub fn of(&self, id: &str) -> Option<u64> {
+    pub fn count_of(&self, id: &str) -> Option<u64> {
         self.inputs.iter().rev().find(|(known, _)| known == id).map(|(_, taken)| *taken)
     }
 
     /// Tracks the input from now on, and returns how much of it has arrived. Over the limit, the least recently used input is forgotten,
     /// unless `in_use` says that its caller is connected.
-    pub fn begin(&mut self, id: &str, in_use: impl Fn(&str) -> bool) -> u64 {
+    pub fn start_tracking(&mut self, id: &str, in_use: impl Fn(&str) -> bool) -> u64 {
         if let Some(at) = self.inputs.iter().rposition(|(known, _)| known == id)
             && let Some(known) = self.inputs.remove(at)
         {
@@ -210,14 +210,14 @@ impl Taken {
         0
     }
 
-    /// The part of a piece that comes next; empty when the host already has it, or earlier bytes are missing.
+    /// Returns the part of `data` that the host has not received yet. It is also empty if bytes before `offset` are missing.
     #[must_use]
-    pub fn fresh<'a>(&self, id: &str, offset: u64, data: &'a [u8]) -> &'a [u8] {
-        let received = self.of(id).and_then(|taken| taken.checked_sub(offset));
+    pub fn new_bytes<'a>(&self, id: &str, offset: u64, data: &'a [u8]) -> &'a [u8] {
+        let received = self.count_of(id).and_then(|taken| taken.checked_sub(offset));
         received.and_then(|received| data.get(usize::try_from(received).ok()?..)).unwrap_or_default()
     }
 
-    /// The program has been given this many more bytes of the input.
+    /// Records that `bytes` more bytes of the input were passed to the program.
     pub fn add(&mut self, id: &str, bytes: usize) {
         if let Some((_, taken)) = self.inputs.iter_mut().rev().find(|(known, _)| known == id) {
             *taken += bytes as u64;
@@ -242,12 +242,13 @@ mod tests {
     struct World {
         typing: Typing,
         typed: Vec<u8>,
-        host: Taken,
+        host: AcceptedInput,
         program: Vec<u8>,
         connections: Vec<Connection>,
         connected: bool,
-        /// For how many bytes the caller was told that they may be missing.
+        /// How many bytes were reported to the caller as possibly lost.
         maybe_lost: usize,
+        /// How many `CloseInput` messages the host has received.
         ends: usize,
     }
 
@@ -271,15 +272,15 @@ mod tests {
         fn new() -> Self {
             let typing = Typing::new("a".to_owned());
             let (typed, program, connections) = (Vec::new(), Vec::new(), Vec::new());
-            let host = Taken::default();
+            let host = AcceptedInput::default();
             Self { typing, typed, host, program, connections, connected: false, maybe_lost: 0, ends: 0 }
         }
 
         fn open(&mut self, counted: bool) {
             self.connections.push(Connection::default());
             self.connected = true;
-            let taken = counted.then(|| self.host.begin("a", |_| false));
-            self.maybe_lost += self.typing.opened(taken);
+            let taken = counted.then(|| self.host.start_tracking("a", |_| false));
+            self.maybe_lost += self.typing.on_connected(taken);
         }
 
         /// Sends the caller's next message, split into pieces of ten bytes so that a broken connection can lose part of it.
@@ -304,10 +305,10 @@ mod tests {
             let Some(connection) = self.connections.get_mut(which) else { return false };
             match connection.up.pop_front() {
                 Some(Message::Typed(AttachTyped { offset, data })) => {
-                    let fresh = self.host.fresh("a", offset, &data);
+                    let fresh = self.host.new_bytes("a", offset, &data);
                     self.program.extend_from_slice(fresh);
                     self.host.add("a", fresh.len());
-                    connection.down.push_back(self.host.of("a").unwrap());
+                    connection.down.push_back(self.host.count_of("a").unwrap());
                 }
                 Some(Message::Input(data)) => self.program.extend_from_slice(&data),
                 Some(Message::CloseInput(true)) => self.ends += 1,
@@ -322,7 +323,7 @@ mod tests {
                 return false;
             }
             let answer = self.connections.last_mut().and_then(|newest| newest.down.pop_front());
-            answer.map(|taken| assert!(self.typing.taken(taken))).is_some()
+            answer.map(|taken| assert!(self.typing.acknowledge_upto(taken))).is_some()
         }
 
         fn apply(&mut self, event: &Event, counted: bool) {
@@ -363,7 +364,7 @@ mod tests {
             let newest = self.connections.len() - 1;
             while self.write() || self.read(newest) || self.answer() {}
             assert_eq!((self.typing.waiting(), self.typing.has_message()), (0, false));
-            assert!(self.ends > 0, "the program was not told of the end");
+            assert!(self.ends > 0, "the host never received `CloseInput`");
         }
     }
 
@@ -408,9 +409,9 @@ mod tests {
             world.lose_in_flight();
             world.deliver_rest();
             let mut rest = world.typed.iter();
-            prop_assert!(world.program.iter().all(|byte| rest.any(|typed| typed == byte)), "doubled or out of order");
+            prop_assert!(world.program.iter().all(|byte| rest.any(|typed| typed == byte)), "duplicated or out of order");
             let missing = world.typed.len() - world.program.len();
-            prop_assert!(missing <= world.maybe_lost, "{} missing, {} said", missing, world.maybe_lost);
+            prop_assert!(missing <= world.maybe_lost, "{} missing, {} reported", missing, world.maybe_lost);
         }
     }
 
@@ -419,36 +420,41 @@ mod tests {
         let mut typing = Typing::new("a".to_owned());
         typing.push(&vec![b'x'; 2 * UNCONFIRMED_MAX]);
         typing.finish();
-        assert_eq!(typing.next_message(), None, "nobody has replied yet");
-        typing.opened(Some(0));
+        assert_eq!(typing.next_message(), None, "nothing may be sent before the host replies");
+        typing.on_connected(Some(0));
         while typing.next_message().is_some() {}
         assert_eq!(typing.sent, UNCONFIRMED_MAX);
-        assert!(typing.taken(10));
-        let Some(Message::Typed(piece)) = typing.next_message() else { panic!("there is room again") };
+        assert!(typing.acknowledge_upto(10));
+        let Some(Message::Typed(piece)) = typing.next_message() else {
+            panic!("the acknowledgement should allow more to be sent")
+        };
         assert_eq!((piece.offset, piece.data.len()), (UNCONFIRMED_MAX as u64, 10));
     }
 
     #[test]
     fn the_input_of_a_connected_caller_is_never_evicted() {
-        let mut host = Taken::default();
-        host.begin("mine", |_| false);
+        let mut host = AcceptedInput::default();
+        host.start_tracking("mine", |_| false);
         host.add("mine", 7);
         for other in 0..2 * INPUTS_MAX {
-            host.begin(&other.to_string(), |id| id == "mine");
+            host.start_tracking(&other.to_string(), |id| id == "mine");
         }
-        assert_eq!((host.of("mine"), host.of("0"), host.inputs.len()), (Some(7), None, INPUTS_MAX));
+        assert_eq!(
+            (host.count_of("mine"), host.count_of("0"), host.inputs.len()),
+            (Some(7), None, INPUTS_MAX)
+        );
     }
 
     #[test]
     fn unconfirmed_input_is_discarded_and_reported_after_a_takeover() {
         let mut typing = Typing::new("a".to_owned());
-        typing.opened(Some(0));
+        typing.on_connected(Some(0));
         typing.push(b"abcdef");
         typing.next_message();
-        assert!(typing.taken(2));
-        assert_eq!(typing.give_up(), 4);
+        assert!(typing.acknowledge_upto(2));
+        assert_eq!(typing.discard_unconfirmed(), 4);
         // The caller gets the keyboard back over a new connection, and continues at the host's offset.
-        assert_eq!(typing.opened(Some(2)), 0);
+        assert_eq!(typing.on_connected(Some(2)), 0);
         typing.push(b"x");
         assert_eq!(typing.next_message(), Some(Message::Typed(AttachTyped { offset: 2, data: "x".into() })));
     }

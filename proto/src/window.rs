@@ -11,6 +11,6 @@ pub const AGENT_STREAMS_MAX: u32 = 256;
 
 /// The window of a connection with at most this many concurrent streams.
 #[must_use]
-pub const fn of_connection(streams_max: u32) -> u32 {
+pub const fn connection_bytes(streams_max: u32) -> u32 {
     streams_max.saturating_mul(STREAM_BYTES)
 }

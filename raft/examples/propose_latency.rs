@@ -1,5 +1,7 @@
-//! Benchmarks writes and reads on a single node, and prints `name value unit` lines. Run it with `--release`. The first argument is the
-//! directory for the node's data. The default is the system's temporary directory, which may be in memory and then gives no real figures.
+//! Benchmarks writes and reads on a single Raft node, and prints lines of the form `name value unit`. Run it with `--release`.
+//!
+//! The first argument is the directory for the node's data. The default is the system's temporary directory. If that directory is
+//! kept in memory, syncs cost almost nothing and the results are unrealistic.
 
 #[path = "../tests/cluster/mod.rs"]
 mod cluster;
@@ -12,12 +14,12 @@ use std::time::{Duration, Instant};
 use stratavore_raft::Handle;
 
 const SEQUENTIAL_CALLS: u32 = 2000;
-const CALLERS: u32 = 64;
+const CONCURRENT_CALLERS: u32 = 64;
 const CONCURRENT_DURATION: Duration = Duration::from_secs(3);
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let base = std::env::args().nth(1).map_or_else(std::env::temp_dir, PathBuf::from);
-    let dir = tempfile::tempdir_in(base)?;
+    let parent_dir = std::env::args().nth(1).map_or_else(std::env::temp_dir, PathBuf::from);
+    let dir = tempfile::tempdir_in(parent_dir)?;
     measure_fdatasync(dir.path())?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
@@ -34,8 +36,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 fn print_percentiles(name: &str, mut samples: Vec<Duration>) {
     samples.sort_unstable();
     for (suffix, quantile) in [("p50", 0.5), ("p99", 0.99)] {
-        let at = ((samples.len() - 1) as f64 * quantile) as usize;
-        println!("{name}_{suffix} {:.3} ms", samples[at].as_secs_f64() * 1e3);
+        let index = ((samples.len() - 1) as f64 * quantile) as usize;
+        println!("{name}_{suffix} {:.3} ms", samples[index].as_secs_f64() * 1e3);
     }
 }
 
@@ -61,12 +63,13 @@ async fn measure_one_caller(handle: &Handle) -> Result<(), stratavore_raft::Prop
         samples.push(started.elapsed());
     }
     print_percentiles("propose_1_caller", samples);
-    let sync = handle.metrics().sync_latency;
-    println!("log_sync_mean {:.3} ms", sync.sum_us as f64 / sync.count.max(1) as f64 / 1e3);
-    println!("log_syncs_per_proposal {:.2} ratio", sync.count as f64 / f64::from(SEQUENTIAL_CALLS));
+    let log_syncs = handle.metrics().sync_latency;
+    println!("log_sync_mean {:.3} ms", log_syncs.sum_us as f64 / log_syncs.count.max(1) as f64 / 1e3);
+    println!("log_syncs_per_proposal {:.2} ratio", log_syncs.count as f64 / f64::from(SEQUENTIAL_CALLS));
     Ok(())
 }
 
+/// Measures `linearize`, which a caller awaits before a read to be sure that the node's state is up to date.
 async fn measure_reads(handle: &Handle) -> Result<(), stratavore_raft::ReadError> {
     let mut samples = Vec::new();
     for _ in 0..SEQUENTIAL_CALLS {
@@ -81,14 +84,14 @@ async fn measure_reads(handle: &Handle) -> Result<(), stratavore_raft::ReadError
 async fn measure_many_callers(handle: &Handle) -> Result<(), Box<dyn std::error::Error>> {
     let started = Instant::now();
     let mut callers = Vec::new();
-    for caller in 0..CALLERS {
+    for caller in 0..CONCURRENT_CALLERS {
         let handle = handle.clone();
         callers.push(tokio::spawn(async move {
             let mut samples = Vec::new();
             while started.elapsed() < CONCURRENT_DURATION {
-                let at = Instant::now();
+                let call_started = Instant::now();
                 handle.propose(cluster::set_quota("bench", 1 + caller % 10)).await?;
-                samples.push(at.elapsed());
+                samples.push(call_started.elapsed());
             }
             Ok::<_, stratavore_raft::ProposeError>(samples)
         }));

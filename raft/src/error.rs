@@ -1,69 +1,74 @@
-//! This crate's public errors. A command that is committed and then refused is not an error here: the refusal is its reply.
+//! This crate's public errors. If a command is committed to the Raft log and the state machine then refuses it, that is not one
+//! of these errors: the caller gets the refusal as an ordinary reply.
 
 use std::io;
 use std::path::PathBuf;
 
 use stratavore_model::NodeId;
 
-/// Why a data directory was not opened.
+/// Why a node's data directory could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Stored data is damaged; nothing was changed. `way_out` tells the operator what to do.
+    /// Stored data is damaged. Nothing was changed. `way_out` is the advice that tells the operator how to recover.
     #[error("{} is damaged: {detail}; {way_out}", file.display())]
     Corrupt { file: PathBuf, detail: String, way_out: String },
-    /// Another process has the databases open.
+    /// Another process has opened the databases in the directory.
     #[error("{} is in use by another process; stop it first", dir.display())]
     Locked { dir: PathBuf },
-    /// The directory belongs to another node or cluster.
+    /// The directory belongs to another node or cluster. `expected` and `found` each name a node and its cluster.
     #[error("{} belongs to {found}, not to {expected}; use this node's own data directory", dir.display())]
     Foreign { dir: PathBuf, expected: String, found: String },
-    /// The log has lost entries that this node had acknowledged, so the node must not vote again under this id (rule P19 in
-    /// docs/protocol.md). The high-water mark is the file that records how far the log had been synced.
+    /// The Raft log has lost entries that this node had acknowledged, so the node must not vote again under its current node id
+    /// (rule P19 in docs/protocol.md). The high-water mark is a file that records how far the log had been synced to disk. `have`
+    /// describes what the directory contains, and `mark` describes what that file recorded.
     #[error(
-        "{} has lost data that this node acknowledged: it has {have}, the high-water mark says {mark}; \
+        "{} has lost data that this node acknowledged: it has {have}, but the high-water mark says {mark}; \
          {way_out}",
         dir.display()
     )]
     BelowHighWaterMark { dir: PathBuf, have: String, mark: String, way_out: String },
-    /// A newer program wrote the directory.
+    /// A newer release of this program wrote the directory.
     #[error(
-        "{} has storage format {found}, this program reads up to {known}; run the newer version",
+        "{} has storage format {found}, but this program only reads formats up to {known}; run the newer version",
         dir.display()
     )]
     UnknownFormat { dir: PathBuf, found: u32, known: u32 },
-    /// `cluster finalize` has raised the cluster version above what this program supports (rule P22).
+    /// The cluster version is higher than this program supports (rule P22). That number determines which features the cluster
+    /// uses. An operator raises it after an upgrade by running `cluster finalize`.
     #[error(
-        "{} belongs to a cluster with version {found}, this program knows up to {known}: after \
-         `cluster finalize` there is no way back; run the newer version",
+        "{} belongs to a cluster with version {found}, but this program only supports versions up to {known}: \
+         `cluster finalize` cannot be undone; run the newer version",
         dir.display()
     )]
     NewerCluster { dir: PathBuf, found: u32, known: u32 },
     /// There is no cluster in the directory yet.
     #[error("{} holds no cluster; run `stratavored init` or `stratavored join` first", dir.display())]
     NotInitialized { dir: PathBuf },
-    /// A new node was to be created in a directory that already holds cluster data.
+    /// A new node cannot be created in the directory, because the directory already holds cluster data.
     #[error("{} already holds a cluster; choose an empty directory", dir.display())]
     AlreadyInitialized { dir: PathBuf },
-    /// A single-node recovery was refused, because other voters may still have the entries that this node lost.
+    /// This node has lost log entries, and the operator asked to continue without them. That is allowed only if this node is the
+    /// cluster's only voter. Here there are other voters, and they might still have the entries.
     #[error(
-        "{} belongs to a cluster with {voters} voters: the others may have the entries that this node \
-         lost, and recovering it alone discards those",
+        "{} belongs to a cluster with {voters} voters: the others might have the entries that this node \
+         lost, and recovering this node alone would discard those entries",
         dir.display()
     )]
     OtherVoters { dir: PathBuf, voters: usize },
-    /// There is no data from which a forced recovery could continue.
+    /// A forced recovery is not possible from this directory. In a forced recovery (`stratavored recover`), the operator restarts
+    /// the cluster from whatever data is left.
     #[error("nothing was recovered: {0}")]
     NotRecoverable(String),
     /// A forced recovery was interrupted (rule P1). `flags` are the command-line flags with which to run the recovery again.
     #[error(
-        "{} is half recovered, so neither its old state nor the new one can be run: the recovery was interrupted",
+        "{} is half recovered, so the node can start from neither its old state nor the new one: the recovery was interrupted",
         dir.display()
     )]
     HalfRecovered { dir: PathBuf, flags: &'static str },
     /// The configured Raft intervals and timeouts contradict each other.
     #[error("the raft timings are not valid: {0}")]
     Timings(String),
-    /// openraft did not start.
+    /// The Raft library, openraft, did not start.
     #[error("consensus did not start: {0}")]
     Core(String),
     /// A file operation failed.
@@ -72,19 +77,21 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Returns a function for `map_err` that wraps an I/O error together with `path`.
     pub(crate) fn io(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { path, source }
     }
 }
 
-/// Why a proposal has no reply.
+/// Why proposing a command to the Raft log failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was written. The caller can retry on the leader.
-    #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
+    #[error("this node is not the leader{}", leader.map_or_else(String::new, |id| format!("; node {id} is")))]
     NotLeader { leader: Option<NodeId> },
-    /// The entry may or may not take effect. The caller can check the state, or retry with the same request id.
+    /// The command might or might not take effect. The caller can check the replicated state, or retry with the same request id,
+    /// which ensures that the command takes effect only once.
     #[error("the outcome is unknown: {0}; retry with the same request id")]
     Unknown(String),
     /// The node is stopping or its storage failed; nothing more will be accepted.
@@ -98,11 +105,11 @@ pub enum ProposeError {
     TooLarge { bytes: usize, max: usize },
 }
 
-/// Why a linearizable read was not confirmed.
+/// Why a linearizable read failed. Such a read needs a quorum's confirmation that this node's state is current.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// No leader was reached, or the operation needs this node to be the leader.
-    #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
+    #[error("this node is not the leader{}", leader.map_or_else(String::new, |id| format!("; node {id} is")))]
     NotLeader { leader: Option<NodeId> },
     /// No quorum answered in time.
     #[error("no quorum confirmed the read in time: {0}")]
@@ -116,12 +123,12 @@ pub enum ReadError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// Only the leader can transfer leadership.
-    #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
+    #[error("this node is not the leader{}", leader.map_or_else(String::new, |id| format!("; node {id} is")))]
     NotLeader { leader: Option<NodeId> },
     /// Nothing was changed: no node can take over.
     #[error("leadership was not handed over: {0}")]
     Refused(String),
-    /// Leadership was handed over, but no node was seen to take it.
+    /// The transfer was attempted, but no other node was seen to become the leader. The leader might still change.
     #[error("the hand-over failed: {0}")]
     Failed(String),
 }
@@ -129,22 +136,22 @@ pub enum TransferError {
 /// Why a backup was not made or not restored.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The state could not be confirmed as current.
+    /// No quorum confirmed that this node's state is current.
     #[error("no backup was made: {0}")]
     Read(#[from] ReadError),
-    /// The file is not a backup, or is incomplete; or the state to back up is damaged.
+    /// The file to restore is incomplete or is not a backup, or the state to back up is damaged.
     #[error("{} cannot be used: {detail}", path.display())]
     Damaged { path: PathBuf, detail: String },
-    /// A newer program wrote the backup.
-    #[error("{} was made by a newer version; use that one to restore it", path.display())]
+    /// A newer release of this program wrote the backup.
+    #[error("{} was made by a newer version; use that version to restore it", path.display())]
     Newer { path: PathBuf },
     /// The backup belongs to another cluster.
     #[error("{} is a backup of cluster {found}, not of {expected}", path.display())]
     OtherCluster { path: PathBuf, expected: String, found: String },
-    /// The check that the caller passed to the restore refused the backup's content.
+    /// The caller supplied a function that validates the backup's content, and that function returned an error.
     #[error("{0}")]
     Refused(String),
-    /// The data directory was refused, or the restored node did not start.
+    /// The data directory could not be opened, or the restored node did not start.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// A file operation failed.
@@ -153,6 +160,7 @@ pub enum BackupError {
 }
 
 impl BackupError {
+    /// Returns a function for `map_err` that wraps an I/O error together with `path`.
     pub(crate) fn io(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { path, source }
@@ -165,7 +173,8 @@ pub enum RebuildError {
     /// The peer is unknown or unreachable, or its state is damaged too. The caller should try another peer.
     #[error("{0}")]
     Peer(String),
-    /// This node did not catch up with the peer's log position in time, probably because it is cut off from the leader.
+    /// The peer's copy includes the log entries up to index `at`. This node did not apply that many entries in time, probably
+    /// because it is cut off from the leader.
     #[error(
         "this node has not caught up to the peer's state at entry {at}; check its connection to the leader"
     )]
@@ -173,12 +182,12 @@ pub enum RebuildError {
     /// The node is stopping.
     #[error("this node has stopped: {0}")]
     Stopped(String),
-    /// The disk failed, or the log entries after the peer's state are gone.
+    /// The disk failed, or this node no longer has the log entries that must be applied on top of the peer's copy.
     #[error("the state was not rebuilt: {0}")]
     Storage(#[from] io::Error),
 }
 
-/// Why stored events could not be read.
+/// Why stored events could not be read. An event is the record of one change in the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum EventError {
     /// Some of the requested events have been deleted. `oldest` is the oldest event that is still stored.
@@ -193,7 +202,7 @@ pub enum EventError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Only the leader can change the membership.
-    #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
+    #[error("this node is not the leader{}", leader.map_or_else(String::new, |id| format!("; node {id} is")))]
     NotLeader { leader: Option<NodeId> },
     /// Another change is in progress, or the membership has changed since the caller read it (rule P21).
     #[error("the membership was not changed: {0}")]

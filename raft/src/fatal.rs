@@ -1,5 +1,5 @@
-//! Collects the failures that must stop the node. After a failed write nobody knows what is on disk, so the node may not continue as if
-//! the write had not happened.
+//! Collects the failures that must stop the node. For example, after a failed write nobody knows what is on disk, so the node
+//! must not continue.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,26 +9,27 @@ use tokio::sync::watch;
 
 use crate::cluster::reserve;
 
-/// Remembers the first failure and notifies the waiters. Cheap to clone.
+/// Remembers the first fatal failure, and wakes the tasks that wait for one. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Fatal {
+pub(crate) struct FatalFailures {
     reason: Arc<watch::Sender<Option<String>>>,
-    /// The path of a file that only holds disk space in reserve. It is deleted on a full disk, so that the restarted process has space
-    /// to open its databases (rule P26 in docs/protocol.md).
-    reserve: PathBuf,
+    /// A file whose only purpose is to occupy disk space. It is deleted when the disk is full, so that the node has room to open
+    /// its databases at its next start (rule P26 in docs/protocol.md).
+    reserve_file: PathBuf,
 }
 
-impl Fatal {
-    pub(crate) fn new(reserve: PathBuf) -> Self {
-        Self { reason: Arc::new(watch::Sender::new(None)), reserve }
+impl FatalFailures {
+    pub(crate) fn new(reserve_file: PathBuf) -> Self {
+        Self { reason: Arc::new(watch::Sender::new(None)), reserve_file }
     }
 
-    /// Reports that a storage operation failed; `doing` names it. If the disk is full, this also deletes the reserve file.
-    pub(crate) fn storage(&self, doing: &str, error: &io::Error) {
-        let mut reason = format!("{doing} failed: {error}");
+    /// Reports that the storage operation described by `operation` failed. If the disk is full, this also deletes the reserve
+    /// file.
+    pub(crate) fn report_storage_failure(&self, operation: &str, error: &io::Error) {
+        let mut reason = format!("{operation} failed: {error}");
         if error.kind() == io::ErrorKind::StorageFull {
-            reason.push_str(if reserve::free(&self.reserve) {
-                "; the reserve file was freed so that the node can start again: free disk space"
+            reason.push_str(if reserve::delete(&self.reserve_file) {
+                "; the reserve file was deleted so that the node can start again; now free more disk space"
             } else {
                 "; free disk space, then start the node again"
             });
@@ -49,7 +50,7 @@ impl Fatal {
     }
 
     /// The reason of the first failure, if there was one.
-    pub(crate) fn get(&self) -> Option<String> {
+    pub(crate) fn first_reason(&self) -> Option<String> {
         self.reason.borrow().clone()
     }
 
@@ -59,7 +60,7 @@ impl Fatal {
         let reason = receiver.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         match reason {
             Some(reason) => reason,
-            // Unreachable, because `self` holds the sender. Without a failure there is nothing to return.
+            // This cannot happen: `wait_for` fails only if the sender is dropped, and `self` holds the sender.
             None => std::future::pending().await,
         }
     }

@@ -1,4 +1,4 @@
-//! The layout of a node's data directory.
+//! The paths in the data directory of a Raft node, and helpers that make changes to files durable.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,37 +21,38 @@ impl Layout {
         &self.root
     }
 
-    /// The database of the Raft log.
-    pub(crate) fn log(&self) -> PathBuf {
+    /// The directory of the database that holds the Raft log.
+    pub(crate) fn log_dir(&self) -> PathBuf {
         self.root.join("raft-log")
     }
 
-    /// The directory that holds the databases of the replicated state, the snapshots and the pointer to the database in use.
-    pub(crate) fn state(&self) -> PathBuf {
+    /// The directory for the replicated state. It holds the state databases, of which one is in use at a time, as well as the
+    /// snapshots and [`Self::pointer_file`].
+    pub(crate) fn state_dir(&self) -> PathBuf {
         self.root.join("state")
     }
 
-    /// A text file with the name of the state database in use; replaced by rename.
-    pub(crate) fn active(&self) -> PathBuf {
-        self.state().join("ACTIVE")
+    /// A text file that names the state database in use. It is updated atomically, by renaming a new file over it.
+    pub(crate) fn pointer_file(&self) -> PathBuf {
+        self.state_dir().join("ACTIVE")
     }
 
-    pub(crate) fn snapshots(&self) -> PathBuf {
-        self.state().join("snapshots")
+    pub(crate) fn snapshots_dir(&self) -> PathBuf {
+        self.state_dir().join("snapshots")
     }
 
-    /// The high-water mark: a file that records how far the log has been synced, so that a loss of entries is noticed.
-    pub(crate) fn mark(&self) -> PathBuf {
+    /// A file that records how far the Raft log has been synced to disk, so that the node notices if log entries go missing.
+    pub(crate) fn high_water_mark_file(&self) -> PathBuf {
         self.root.join("high-water-mark")
     }
 
-    /// A marker file that exists while a forced recovery is in progress.
-    pub(crate) fn recovering(&self) -> PathBuf {
+    /// A marker file that exists while `stratavored recover` is rewriting the data directory.
+    pub(crate) fn recovery_marker(&self) -> PathBuf {
         self.root.join("recovering")
     }
 
     /// A file that occupies disk space, and is deleted to make room when the disk is full.
-    pub(crate) fn reserve(&self) -> PathBuf {
+    pub(crate) fn disk_reserve_file(&self) -> PathBuf {
         self.root.join("reserve")
     }
 }
@@ -61,14 +62,14 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Replaces `path` by `content` so that a crash leaves the old or the new file, never a partial one.
+/// Writes `content` to `path` atomically: a crash leaves either the old file or the new one, never a partial file.
 pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let parent = path.parent().unwrap_or_else(|| Path::new("."));
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let mut file = File::create(&temporary)?;
     io::Write::write_all(&mut file, content)?;
-    // A sync point is a place where crash tests abort the process. Outside tests it does nothing.
+    // Crash tests can abort the process at each `sync_point` call. Outside those tests the calls do nothing.
     sync_point::reached();
     file.sync_all()?;
     sync_point::reached();

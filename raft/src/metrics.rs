@@ -1,9 +1,10 @@
-//! Counters of the storage and commit path, read without locks.
+//! Metrics about writing the Raft log and committing its entries. They can be read without locks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the latency buckets, in microseconds. They range from half an `fdatasync` on a fast disk to a disk that hangs.
+/// Upper bounds of the latency buckets, in microseconds. The lowest is about half the time of an `fdatasync` on a fast disk. The
+/// highest indicates a disk that hangs.
 pub const LATENCY_BUCKETS_US: [u64; 14] =
     [100, 200, 400, 600, 1_000, 2_000, 4_000, 8_000, 16_000, 50_000, 100_000, 500_000, 1_000_000, 5_000_000];
 
@@ -52,12 +53,12 @@ pub struct LatencySnapshot {
 /// The live counters behind [`RaftMetrics`].
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// From the call of `propose` to the reply.
-    pub(crate) commit: Latency,
+    /// The time from a proposal on this node to its reply.
+    pub(crate) commit_latency: Latency,
     /// The duration of one sync of the log.
-    pub(crate) sync: Latency,
+    pub(crate) sync_latency: Latency,
     /// See [`RaftMetrics::synced_writes`].
-    pub(crate) synced_jobs: AtomicU64,
+    pub(crate) synced_writes: AtomicU64,
     pub(crate) applied_entries: AtomicU64,
     pub(crate) apply_batches: AtomicU64,
     pub(crate) apply_panics: AtomicU64,
@@ -75,7 +76,7 @@ impl Counters {
 
     /// The commit latency and the sync latency, in that order.
     pub(crate) fn latencies(&self) -> (LatencySnapshot, LatencySnapshot) {
-        (self.commit.snapshot(), self.sync.snapshot())
+        (self.commit_latency.snapshot(), self.sync_latency.snapshot())
     }
 }
 
@@ -110,29 +111,31 @@ pub struct RaftMetrics {
     pub term: u64,
     pub leader: Option<stratavore_model::NodeId>,
     /// Index of the last entry in the log; 0 when empty.
-    pub last_log: u64,
+    pub last_log_index: u64,
     /// Index of the last entry that is known to be committed.
     pub committed: u64,
     pub last_applied: u64,
     /// Index of the newest snapshot; 0 when there is none.
-    pub snapshot: u64,
-    /// Index of the newest deleted entry; 0 when there is none.
-    pub purged: u64,
+    pub snapshot_index: u64,
+    /// Index of the newest entry that was purged (deleted) from the start of the log; 0 when there is none.
+    pub purged_index: u64,
     /// The time from a proposal on this node to its reply.
     pub commit_latency: LatencySnapshot,
     /// The duration of the log's syncs.
     pub sync_latency: LatencySnapshot,
-    /// The number of appends, votes and truncations that were synced. It exceeds the number of syncs when several writes share one.
+    /// The number of appends, votes and truncations that were synced. It exceeds the number of syncs when several writes share
+    /// one.
     pub synced_writes: u64,
     pub applied_entries: u64,
-    /// The number of groups in which the entries were applied.
+    /// The number of batches in which the entries were applied.
     pub apply_batches: u64,
-    /// Commands that panicked while being applied, and were refused with `internal_error` (rule P23 in docs/protocol.md). Any value above
-    /// 0 raises an alarm.
+    /// The number of commands that panicked while being applied, and were refused with `internal_error` (rule P23 in
+    /// docs/protocol.md). Any value above 0 is reported to operators as an alarm.
     pub apply_panics: u64,
-    /// Snapshots from a leader that replaced this node's state.
+    /// How many times this node's state was replaced by a snapshot from a leader.
     pub snapshots_installed: u64,
-    /// Whether the reserve file exists. The node deletes that file to gain space when the disk is full (rule P26).
+    /// Whether the reserve file exists. Its only purpose is to set disk space aside. When the disk is full, the node deletes the
+    /// file to free that space (rule P26).
     pub reserve_present: bool,
 }
 

@@ -1,8 +1,9 @@
-//! Opens a node: opens its log and state databases, checks them, and starts openraft.
+//! Opens a node's two databases (the Raft log and the replicated state), checks them, and starts openraft.
 //!
-//! The main check uses the high-water mark, or "mark": a separate file that records how far the log had been synced. A node whose log
-//! ends below its mark has lost entries that it acknowledged, and must not start (rule P19 in docs/protocol.md). The log's `Tail` holds
-//! what the mark is compared with: the stored vote, and the last, purged and committed positions.
+//! The main check uses the high-water mark, or "mark": a separate file that records the node's vote and how far the log has been
+//! synced. A node whose log ends below its mark has lost entries that it acknowledged, and must not start (rule P19 in
+//! docs/protocol.md). The mark is compared with the [`Tail`], a summary of the log database: the stored vote, and the ids of the
+//! last entry, the last purged entry and the last committed entry.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,10 +19,10 @@ use crate::cluster::reserve;
 use crate::cluster::timings::RaftTimings;
 use crate::db::{self, RECOVERY_ADVICE, Recovery};
 use crate::error::OpenError;
-use crate::fatal::Fatal;
+use crate::fatal::FatalFailures;
 use crate::layout::Layout;
-use crate::log::mark::{Mark, MarkFile, MarkKeeper, reaches};
-use crate::log::store::{Cell, LogStore, read_cell};
+use crate::log::mark::{Mark, MarkFile, MarkKeeper, is_at_or_after};
+use crate::log::store::{LogStore, MetaCell, read_cell};
 use crate::log::tail::{Scan, Tail};
 use crate::metrics::Counters;
 use crate::network::Connector;
@@ -32,8 +33,9 @@ use crate::state::machine::StateMachine;
 use crate::state::store::StateStore;
 use crate::types::LogId;
 
-/// How long a single voter may take to become leader. It needs only two syncs, so any working disk is fast enough.
-const SINGLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for a cluster's only voter to become leader. The election takes only two disk syncs, so this timeout is
+/// long enough for any working disk.
+const SOLE_VOTER_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The parameters for opening a node.
 #[derive(Clone)]
@@ -57,22 +59,23 @@ impl std::fmt::Debug for OpenParams {
     }
 }
 
-/// The opened and checked log and state, and what they share.
+/// The two databases after they have been opened and checked, with the metrics and the failure reporting that they share.
 pub(crate) struct Stores {
     pub(crate) log: LogStore,
     pub(crate) state: StateStore,
     pub(crate) counters: Arc<Counters>,
-    /// Collects the failures that must stop the node.
-    pub(crate) fatal: Fatal,
+    /// Receives reports of failures that must stop the node.
+    pub(crate) fatal: FatalFailures,
 }
 
-/// Opens the node and starts Raft. When this returns, the node has applied every entry that it knew to be committed (rule P20). If it is
-/// the only voter, it is also the leader of a new term.
+/// Opens the node and starts Raft. When this returns, the node has applied every entry that it knew to be committed (rule P20).
+/// If it is the only voter, it is also the leader of a new term.
 ///
 /// # Errors
-/// See [`OpenError`]. Nothing was changed then, and the node must not serve requests.
+/// See [`OpenError`]. After an error, the data on disk is unchanged and the node must not serve requests.
 pub async fn open(params: OpenParams) -> Result<(Handle, RaftServer), OpenError> {
     let layout = Layout::new(&params.data_dir);
+    // Refuse a directory in which the operator's command `stratavored recover` was interrupted.
     recovering::check_finished(&layout)?;
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
     let stores = tokio::task::spawn_blocking(move || open_stores(&layout, identity))
@@ -98,43 +101,47 @@ pub(crate) async fn start(
     let handle = Handle::start(raft, stores, network, timings);
     let server = RaftServer::new(handle.core().clone(), &state);
     drop(state);
-    handle.elect_if_single().await?;
+    handle.elect_if_sole_voter().await?;
     Ok((handle, server))
 }
 
 /// Opens and checks both databases and the mark.
 pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores, OpenError> {
-    if !layout.log().exists() && !layout.mark().exists() {
+    if !layout.log_dir().exists() && !layout.high_water_mark_file().exists() {
         return Err(OpenError::NotInitialized { dir: layout.root().to_path_buf() });
     }
-    let log_dir = layout.log();
+    let log_dir = layout.log_dir();
     let create = false;
     let log = db::open_log(&log_dir, create, Recovery::RefuseDamage)?;
-    let damaged = |error: io::Error| db::corrupt(log_dir.clone(), error.to_string());
-    // The log database records which node and cluster it belongs to.
-    identity.check(&log_dir, read_cell(&log, Cell::Identity).map_err(damaged)?)?;
-    let tail = match Tail::scan(&log).map_err(damaged)? {
+    let corruption_error = |error: io::Error| db::corruption_error(log_dir.clone(), error.to_string());
+    // The log database records which node and cluster it belongs to in a *cell*, a single value that is stored beside the
+    // entries.
+    identity.check(&log_dir, read_cell(&log, MetaCell::Identity).map_err(corruption_error)?)?;
+    let tail = match Tail::scan(&log).map_err(corruption_error)? {
         Scan::Intact(tail) => tail,
-        Scan::Damaged { error, .. } => return Err(damaged(error)),
+        Scan::Damaged { error, .. } => return Err(corruption_error(error)),
     };
-    let fatal = Fatal::new(layout.reserve());
+    let fatal = FatalFailures::new(layout.disk_reserve_file());
     let counters = Arc::new(Counters::default());
     let state =
         StateStore::open(layout.clone(), identity, stratavore_model::apply, counters.clone(), fatal.clone())?;
     check_version(layout, &state)?;
     let mark_file = open_mark(layout)?;
-    check_mark(layout, &tail, &state, mark_file.written())?;
-    // The reserve file holds disk space that is given back when the disk runs full.
-    if let Err(error) = reserve::ensure(&layout.reserve()) {
-        // This is only a warning. The node must be able to start on a full disk, so that an operator can clean up through it (rule P26).
+    check_mark(layout, &tail, &state, mark_file.last_written())?;
+    // The reserve file only occupies disk space. It is deleted when the disk is full, so that the node has room to restart.
+    if let Err(error) = reserve::create_if_missing(&layout.disk_reserve_file()) {
+        // This is only a warning. The node must be able to start on a full disk, so that an operator can send it requests that
+        // delete data (rule P26).
         tracing::warn!(%error, "the reserve file could not be made; free disk space");
     }
     assemble(log, tail, mark_file, state, counters, fatal)
 }
 
-/// Refuses a cluster version that is newer than this program knows. This node would apply entries differently from the others (rule P22).
+/// Refuses a cluster version (the set of features in force) that is newer than this program knows. With such a version, this node
+/// would apply entries differently from the other nodes (rule P22).
 fn check_version(layout: &Layout, state: &StateStore) -> Result<(), OpenError> {
     let known = stratavore_model::NEWEST_CLUSTER_VERSION;
+    // `image` is the in-memory copy of the replicated state.
     let found = state.image().state.cluster().map_or(0, |cluster| cluster.version);
     if found > known {
         return Err(OpenError::NewerCluster { dir: layout.root().to_path_buf(), found, known });
@@ -149,62 +156,67 @@ pub(crate) fn assemble(
     mark_file: MarkFile,
     state: StateStore,
     counters: Arc<Counters>,
-    fatal: Fatal,
+    fatal: FatalFailures,
 ) -> Result<Stores, OpenError> {
-    let path = state.layout().log();
+    let path = state.layout().log_dir();
+    // If every entry has been purged, the last purged entry counts as the end of the log.
     let durable = Mark { vote: tail.vote, last: tail.last.or(tail.purged), purged: tail.purged };
-    let reporter = fatal.clone();
-    let start = || {
+    let fatal_for_mark = fatal.clone();
+    let start_threads = || {
         // After a crash, the log may contain unsynced entries. Sync them before the mark records them as durable.
-        log.flush_wal(true).map_err(db::to_io)?;
-        let mark = MarkKeeper::start(mark_file, durable, move |error| reporter.report(error))?;
+        log.flush_wal(true).map_err(db::to_io_error)?;
+        let mark = MarkKeeper::start(mark_file, durable, move |error| fatal_for_mark.report(error))?;
         LogStore::start(log, tail, mark, counters.clone(), fatal.clone())
     };
-    let log = start().map_err(OpenError::io(path))?;
+    let log = start_threads().map_err(OpenError::io(path))?;
     Ok(Stores { log, state, counters, fatal })
 }
 
-/// Opens the mark's file; without it the log cannot be shown to be complete.
+/// Opens the mark's file, which stores the mark in two slots that are written alternately. A missing or unreadable file is an
+/// error, because the log could then not be checked for lost entries.
 pub(crate) fn open_mark(layout: &Layout) -> Result<MarkFile, OpenError> {
-    let path = layout.mark();
+    let path = layout.high_water_mark_file();
     match MarkFile::open(&path) {
         Ok(Some(file)) => Ok(file),
-        Ok(None) => Err(db::corrupt(path, "neither of its two slots is readable")),
+        Ok(None) => Err(db::corruption_error(path, "neither of its two slots is readable")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(db::corrupt(path, "the high-water mark is missing"))
+            Err(db::corruption_error(path, "the high-water mark is missing"))
         }
         Err(source) => Err(OpenError::Io { path, source }),
     }
 }
 
-/// Refuses a node that has lost entries or a vote that it acknowledged. An entry counts as present if it is in the log, was purged, is in
-/// a snapshot, or was applied.
+/// Refuses a node that has lost a vote or entries after acknowledging them. An entry counts as present if it is in the log, was
+/// purged, is in a snapshot, or was applied.
 fn check_mark(layout: &Layout, tail: &Tail, state: &StateStore, mark: &Mark) -> Result<(), OpenError> {
-    let snapshot = state.snapshot().as_ref().and_then(|(meta, _)| meta.last_log_id);
-    let have = tail.last.max(tail.purged).max(snapshot).max(state.image().applied);
-    let below_mark = |have: String, mark: String| OpenError::BelowHighWaterMark {
+    let snapshot = state.lock_newest_snapshot().as_ref().and_then(|(meta, _)| meta.last_log_id);
+    let last_present = tail.last.max(tail.purged).max(snapshot).max(state.image().applied);
+    let below_mark_error = |have: String, mark: String| OpenError::BelowHighWaterMark {
         dir: layout.root().to_path_buf(),
         have,
         mark,
         way_out: RECOVERY_ADVICE.into(),
     };
-    let entry = |id: Option<LogId>| match id {
+    let describe_entry = |id: Option<LogId>| match id {
         Some(id) => format!("entry {} of term {}", id.index(), id.committed_leader_id().term),
         None => "no entry".to_string(),
     };
-    if !reaches(have.as_ref(), mark.last.as_ref()) {
-        return Err(below_mark(entry(have), entry(mark.last)));
+    if !is_at_or_after(last_present.as_ref(), mark.last.as_ref()) {
+        return Err(below_mark_error(describe_entry(last_present), describe_entry(mark.last)));
     }
-    let term = |vote: Option<crate::types::Vote>| vote.map_or(0, |vote| vote.leader_id.term);
-    if term(tail.vote) < term(mark.vote) {
-        return Err(below_mark(
-            format!("a vote of term {}", term(tail.vote)),
-            format!("term {}", term(mark.vote)),
+    let term_of = |vote: Option<crate::types::Vote>| vote.map_or(0, |vote| vote.leader_id.term);
+    if term_of(tail.vote) < term_of(mark.vote) {
+        return Err(below_mark_error(
+            format!("a vote of term {}", term_of(tail.vote)),
+            format!("term {}", term_of(mark.vote)),
         ));
     }
-    // The saved commit position is written after the entries it names, so an intact log never ends before it.
-    if tail.committed.next_index() > have.next_index() {
-        return Err(below_mark(entry(have), format!("{} committed", entry(tail.committed))));
+    // An entry is always written before it is recorded as committed, so an intact log contains the last committed entry.
+    if tail.committed.next_index() > last_present.next_index() {
+        return Err(below_mark_error(
+            describe_entry(last_present),
+            format!("{} committed", describe_entry(tail.committed)),
+        ));
     }
     Ok(())
 }
@@ -212,20 +224,20 @@ fn check_mark(layout: &Layout, tail: &Tail, state: &StateStore, mark: &Mark) -> 
 /// Whether the directory contains any cluster data.
 pub(crate) fn is_initialized(data_dir: &Path) -> bool {
     let layout = Layout::new(data_dir);
-    [layout.log(), layout.state(), layout.mark()].iter().any(|path| path.exists())
+    [layout.log_dir(), layout.state_dir(), layout.high_water_mark_file()].iter().any(|path| path.exists())
 }
 
 impl Handle {
     /// If this node is the only voter, elects it now instead of after an election timeout.
-    async fn elect_if_single(&self) -> Result<(), OpenError> {
+    async fn elect_if_sole_voter(&self) -> Result<(), OpenError> {
         let raft = self.raft();
         let id = *raft.node_id();
         // Ask openraft directly, because its metrics are empty until its main loop has run once.
-        let alone = raft
+        let is_sole_voter = raft
             .with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([id]))
             .await
             .map_err(|error| OpenError::Core(error.to_string()))?;
-        if !alone {
+        if !is_sole_voter {
             return Ok(());
         }
         let pre_vote = false;
@@ -235,14 +247,14 @@ impl Handle {
 
     /// Waits until this node leads and has committed an entry of its term.
     pub(crate) async fn wait_to_lead(&self) -> Result<(), OpenError> {
-        let failed = |error: String| OpenError::Core(self.fatal_reason().unwrap_or(error));
+        let to_open_error = |error: String| OpenError::Core(self.fatal_reason().unwrap_or(error));
         self.raft()
-            .wait(Some(SINGLE_ELECTION_TIMEOUT))
+            .wait(Some(SOLE_VOTER_ELECTION_TIMEOUT))
             .metrics(|metrics| metrics.state == ServerState::Leader, "leading as the only voter")
             .await
-            .map_err(|error| failed(error.to_string()))?;
-        // A linearizable read returns only after that commit.
-        self.linearize().await.map_err(|error| failed(error.to_string()))?;
+            .map_err(|error| to_open_error(error.to_string()))?;
+        // A linearizable read returns only after the leader has committed an entry of its term.
+        self.linearize().await.map_err(|error| to_open_error(error.to_string()))?;
         Ok(())
     }
 }

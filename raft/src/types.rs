@@ -9,8 +9,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use stratavore_model as model;
 
 openraft::declare_raft_types!(
-    /// `leader_id_std` allows only one leader per term, as in standard Raft. Some entries are valid only in the term in which the leader
-    /// made them, and that check relies on this (rule P7 in docs/protocol.md).
+    /// `leader_id_std` allows only one leader per term, as in standard Raft. Some log entries record a leader's decision, and are
+    /// refused in any term but the one in which they were made. That is only safe if a term identifies one leader (rule P7 in
+    /// docs/protocol.md).
     pub(crate) TypeConfig:
         D = Command,
         R = Response,
@@ -37,8 +38,8 @@ pub(crate) struct Member {
     pub(crate) raft_address: String,
 }
 
-/// A replicated command, as the bytes that are stored and sent. The leader also keeps the decoded entry, to save decoding it again when
-/// it is applied.
+/// A replicated command, as the bytes that are stored and sent. On the leader, `decoded` holds the same command in decoded form,
+/// so that the leader need not decode the bytes when it applies them.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Command {
     pub(crate) bytes: Bytes,
@@ -53,7 +54,7 @@ impl Command {
 
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Commands carry hashes and environment values: never print them.
+        // Never print the content, which can include hashes of secrets and the values of environment variables.
         write!(f, "Command({} bytes)", self.bytes.len())
     }
 }
@@ -64,7 +65,8 @@ impl fmt::Display for Command {
     }
 }
 
-// openraft requires serde, but this crate stores and sends commands through its modules `record` and `codec` instead.
+// openraft requires the serde traits. This crate does not use them: its modules `record` and `codec` encode commands for the disk
+// and the network.
 impl Serialize for Command {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.bytes)
@@ -77,7 +79,7 @@ impl<'de> Deserialize<'de> for Command {
     }
 }
 
-/// The result of applying an entry. Blank and membership entries have no reply.
+/// The result of applying a log entry. Entries without a command (openraft's blank and membership entries) have no reply.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Response {
     pub(crate) reply: Option<model::Reply>,

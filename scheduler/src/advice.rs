@@ -2,20 +2,20 @@
 //! a `Misfit` is one reason why a host does not meet it.
 
 use stratavore_model::constraints::shortages;
-use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfits, session};
+use stratavore_model::{HostLoad, HostRecord, Misfit, Need, all_misfit_reasons, session};
 
 use crate::filter::{flag, format_bytes, format_cores, missing_labels, untolerated};
 use crate::score::lacking;
 use crate::view::View;
 
-/// Lists the steps that would make the runner fit the nearest host. That is the host with the fewest problems that waiting does not
-/// solve. If the runner asked for a particular host, that host is chosen.
+/// Lists the steps that would make the runner fit the host that comes closest to fitting: the one with the fewest problems
+/// that waiting does not solve. If the runner asked for a particular host, that host is chosen.
 pub(crate) fn advice(view: &View<'_>, need: &Need<'_>) -> String {
     let empty = HostLoad::default();
     let nearest = view.hosts.iter().min_by_key(|(host, load)| {
-        let misfits = misfits(host, load, need);
+        let misfits = all_misfit_reasons(host, load, need);
         let permanent =
-            misfits.iter().filter(|misfit| !misfit.is_resource() || misfit.applies(host, &empty, need));
+            misfits.iter().filter(|misfit| !misfit.is_caused_by_load() || misfit.applies(host, &empty, need));
         (misfits.contains(&Misfit::OtherHost), permanent.count(), misfits.len(), lacking(host, load, need))
     });
     let Some((host, load)) = nearest else { return String::new() };
@@ -53,7 +53,7 @@ fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>
                 .collect();
         }
         Misfit::Program => {
-            match need.feature.and_then(|feature| feature.strip_prefix(session::PROGRAM_FEATURE)) {
+            match need.feature.and_then(|feature| feature.strip_prefix(session::PROGRAM_FEATURE_PREFIX)) {
                 Some(program) => format!("install {program}"),
                 None => "update its stratavore-agent".into(),
             }
@@ -77,7 +77,7 @@ fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>
         ),
         Misfit::Resource => {
             let short = shortages(&need.constraints.resources, &host.resources, load.resources());
-            let step = short.map(|short| match short.all {
+            let step = short.map(|short| match short.total {
                 0 => format!("run `stratavore hosts resources {name} {}={}`", short.name, short.needed),
                 all => {
                     let amounts = [all, load.resources().get(short.name).copied().unwrap_or(0), short.needed];

@@ -3,8 +3,8 @@
 //! A runner is *admitted* when it counts toward its project's limit on runners. Shared resources, such as licences, are counted for the
 //! whole cluster instead of per host.
 
-use stratavore_model::constraints::{Amounts, NO_AMOUNTS, enough_for};
-use stratavore_model::{HostId, HostLoad, Millis, Need, RunnerId, RunnerRecord, misfit};
+use stratavore_model::constraints::{Amounts, NO_AMOUNTS, count_runners_that_fit};
+use stratavore_model::{HostId, HostLoad, Millis, Need, RunnerId, RunnerRecord, first_misfit_reason};
 
 use crate::planner::Planner;
 use crate::reservation::RESERVE_AFTER_MS;
@@ -47,11 +47,15 @@ fn count_fitting(
 ) -> usize {
     let need = &Need::of(runner);
     let places = view.hosts.iter().enumerate().flat_map(|(index, (host, _))| {
-        std::iter::successors(Some(load(index)), |load| Some(load.with(need)))
-            .take_while(|load| misfit(host, load, need).is_none())
+        std::iter::successors(Some(load(index)), |load| Some(load.with_runner(need)))
+            .take_while(|load| first_misfit_reason(host, load, need).is_none())
     });
     places
-        .take(limit.min(enough_for(&need.constraints.shared, view.state.shared_resources(), shared)))
+        .take(limit.min(count_runners_that_fit(
+            &need.constraints.shared,
+            view.state.shared_resources(),
+            shared,
+        )))
         .count()
 }
 

@@ -45,8 +45,8 @@ impl<'v, 'a> Hosts<'v, 'a> {
     /// Adds a runner with this need to a host.
     pub(crate) fn take(&mut self, index: usize, need: &Need<'_>) {
         let (load, base_rank) = (&mut self.loads[index], &mut self.base_ranks[index]);
-        let new_group = need.constraints.group.as_ref().filter(|group| load.members(group) == 0);
-        load.take(need);
+        let new_group = need.constraints.group.as_ref().filter(|group| load.member_count(group) == 0);
+        load.add_runner(need);
         if let Some(group) = new_group {
             match self.added_groups.get_mut(group) {
                 Some(indexes) => indexes.push(index),
@@ -60,7 +60,7 @@ impl<'v, 'a> Hosts<'v, 'a> {
 
     /// The hosts that have runners of a group.
     fn hosts_with_group(&self, group: &Group) -> impl Iterator<Item = usize> {
-        let before = self.view.state.hosts_of(group).filter_map(|host| self.view.index_of(host));
+        let before = self.view.state.hosts_of_group(group).filter_map(|host| self.view.index_of(host));
         before.chain(self.added_groups.get(group).into_iter().flatten().copied())
     }
 
@@ -75,12 +75,12 @@ impl<'v, 'a> Hosts<'v, 'a> {
     fn host_rank(&self, index: usize, need: &Need<'_>, fixed_preferences: &[u8]) -> HostRank {
         let (load, constraints) = (&self.loads[index], need.constraints);
         let met = constraints.preferences().filter(|(condition, wanted)| {
-            condition.group().is_some_and(|group| (load.members(group) > 0) == *wanted)
+            condition.group().is_some_and(|group| (load.member_count(group) > 0) == *wanted)
         });
         let spread = constraints.group.as_ref().filter(|_| constraints.spread == EACH_HOST);
         self.base_ranks[index]
             .with(PREFERENCES, u32::from(fixed_preferences[index]) + met.count().try_into().unwrap_or(0))
-            .with(GROUP_MEMBERS, spread.map_or(0, |group| load.members(group)))
+            .with(GROUP_MEMBERS, spread.map_or(0, |group| load.member_count(group)))
             .with(CHECKED, 1)
     }
 
@@ -144,7 +144,7 @@ impl Spread {
         });
         let mut group_members = vec![0; domains.iter().max().map_or(0, |last| *last as usize) + 1];
         for index in hosts.hosts_with_group(group) {
-            group_members[domains[index] as usize] += hosts.loads[index].members(group);
+            group_members[domains[index] as usize] += hosts.loads[index].member_count(group);
         }
         Self { domains: Some(Rc::clone(domains)), group_members }
     }
@@ -232,7 +232,8 @@ impl<'a> Candidates<'a> {
             self.spread.group_members[domain] += 1;
         }
         let mut wanted = constraints.require.iter().chain(&constraints.prefer);
-        if wanted.any(|condition| condition.group() == Some(group)) && hosts.loads[index].members(group) == 1
+        if wanted.any(|condition| condition.group() == Some(group))
+            && hosts.loads[index].member_count(group) == 1
         {
             self.reinsert(hosts, index);
         }
@@ -264,7 +265,8 @@ fn best_in_domain(
                 base_rank.with(PREFERENCES, top.get(PREFERENCES)).with(GROUP_MEMBERS, top.get(GROUP_MEMBERS));
         } else if top.get(CHECKED) == 1 {
             return Some(*top);
-        } else if hosts.passes(index, need, |misfit| misfit.is_resource() || misfit == Misfit::Affinity) {
+        } else if hosts.passes(index, need, |misfit| misfit.is_caused_by_load() || misfit == Misfit::Affinity)
+        {
             *top = hosts.host_rank(index, need, fixed_preferences);
         } else {
             PeekMut::pop(top);

@@ -8,7 +8,7 @@ use stratavore_model::constraints::{EACH_HOST, shortages};
 use stratavore_model::restart::{RESTART_BACKOFF, RESTART_LIMIT, RESTARTS_MAX};
 use stratavore_model::{
     HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
-    fits_nowhere, misfit, misfits, quota,
+    all_misfit_reasons, first_misfit_reason, fits_nowhere, quota,
 };
 
 use crate::advice::advice;
@@ -82,7 +82,8 @@ fn verdict(
 ) -> HostVerdict {
     let need = Need::of(runner);
     let (reserved_load, _) = load_with_reservations(view, host, load, runner, reservations);
-    let (misfits, score) = (misfits(host, load, &need), score(view.policy, host, &reserved_load).into());
+    let (misfits, score) =
+        (all_misfit_reasons(host, load, &need), score(view.policy, host, &reserved_load).into());
     let mut reasons: Vec<_> = misfits.iter().map(|misfit| describe(*misfit, host, load, &need)).collect();
     let holder = reservation_holder(view, host, load, runner, reservations);
     if let Some(holder) = holder {
@@ -137,7 +138,10 @@ fn load_with_reservations<'a>(
     let others =
         reservations.iter().filter(|(other, reserved_host)| *reserved_host == host.id && *other != runner.id);
     let others: Vec<_> = others.filter_map(|(other, _)| view.state.runner(*other)).collect();
-    (others.iter().fold(load.clone(), |load, other| load.with(&Need::of(other))), others.first().copied())
+    (
+        others.iter().fold(load.clone(), |load, other| load.with_runner(&Need::of(other))),
+        others.first().copied(),
+    )
 }
 
 /// If `runner` would fit the host but for a reservation, returns the runner that holds the reservation.
@@ -150,7 +154,10 @@ fn reservation_holder<'a>(
 ) -> Option<&'a RunnerRecord> {
     let (need, (reserved_load, holder)) =
         (Need::of(runner), load_with_reservations(view, host, load, runner, reservations));
-    holder.filter(|_| misfit(host, load, &need).is_none() && misfit(host, &reserved_load, &need).is_some())
+    holder.filter(|_| {
+        first_misfit_reason(host, load, &need).is_none()
+            && first_misfit_reason(host, &reserved_load, &need).is_some()
+    })
 }
 
 /// Beyond this position in the queue, the order of arrival is reported instead. The exact position requires visiting every earlier
@@ -230,9 +237,9 @@ fn restart_note(runner: &RunnerRecord) -> String {
     let (Some(retry), Some(count)) = (&runner.retry, restart_count(runner)) else {
         return String::new();
     };
-    let how = retry.last.as_ref().map(|last| last.exit.describe()).unwrap_or_default();
-    let by = if retry.involuntary_restarts > 0 { "" } else { " by its policy" };
-    format!("; {count}{by}, the start before {how}")
+    let last_exit = retry.last.as_ref().map(|last| last.exit.describe()).unwrap_or_default();
+    let cause = if retry.involuntary_restarts > 0 { "" } else { " by its policy" };
+    format!("; {count}{cause}, the start before {last_exit}")
 }
 
 /// If the runner is waiting before a restart, says why and for how long.
@@ -261,7 +268,7 @@ const NAMED_HOSTS_MAX: usize = 5;
 /// *forgotten* host is one that joined after the restored backup was taken.
 #[must_use]
 pub fn describe_awaited_hosts(state: &State) -> Option<String> {
-    let hosts = state.unlisted_hosts().filter_map(|id| state.host(id));
+    let hosts = state.hosts_without_runner_list().filter_map(|id| state.host(id));
     let (forgotten, known): (Vec<_>, Vec<_>) = hosts.partition(|host| state.is_forgotten(host));
     let all = forgotten.iter().chain(&known);
     let names: Vec<_> = all.take(NAMED_HOSTS_MAX).map(|host| host.name.as_str()).collect();
@@ -282,7 +289,7 @@ pub fn describe_awaited_hosts(state: &State) -> Option<String> {
 
 /// A clause that explains why a runner from before a restore or recovery may wait although there is capacity. Empty for other runners.
 fn recovery_note(view: &View<'_>, runner: &RunnerRecord) -> &'static str {
-    if view.state.may_have_forgotten() && view.state.predates_recovery(runner) {
+    if view.state.might_have_forgotten_hosts() && view.state.might_predate_recovery(runner) {
         "; runners from before a recovery wait a few seconds after an election, in case hosts connect that joined after \
          the restored state"
     } else {
@@ -301,7 +308,7 @@ fn pending_summary(
     // A runner that fits no host may have had to give its admission to another runner. The quota is then not what blocks it.
     let nowhere =
         !hosts.is_empty() && fits_nowhere(view.hosts.iter().map(|(host, _)| *host), &Need::of(runner));
-    if !runner.admitted && !nowhere && !quota::never_fits(view.state, runner) {
+    if !runner.admitted && !nowhere && !quota::exceeds_quota_alone(view.state, runner) {
         return format!("quota_reached: {}", quota::max_runners_message(view.state, project));
     }
     if let Some(why) = backoff_summary(runner, now) {
@@ -310,7 +317,7 @@ fn pending_summary(
     if let Some(why) = crate::quota::why_waiting(view, runner, now).filter(|_| !nowhere) {
         return why;
     }
-    if view.state.may_run_on_unlisted_host(runner) {
+    if view.state.might_run_on_unreported_host(runner) {
         let hosts = describe_awaited_hosts(view.state).unwrap_or_default();
         return format!(
             "recovery: it may run on one of the hosts that have not reported their runners since: {hosts}"
@@ -352,10 +359,10 @@ fn pending_summary(
             format!("{feasible} of {} hosts will do{caveat}{}", hosts.len(), recovery_note(view, runner))
         });
     }
-    let full = |(host, load): &(&HostRecord, HostLoad)| {
-        misfits(host, load, &need).into_iter().all(stratavore_model::Misfit::is_resource)
+    let fails_only_by_load = |(host, load): &(&HostRecord, HostLoad)| {
+        all_misfit_reasons(host, load, &need).into_iter().all(stratavore_model::Misfit::is_caused_by_load)
     };
-    let full = view.hosts.iter().filter(|host| full(host)).count();
+    let full = view.hosts.iter().filter(|host| fails_only_by_load(host)).count();
     // A runner that requires the presence of a group fits no empty host, so for it `nowhere` says nothing about the hosts' size.
     if full > 0 && nowhere && need.constraints.require.iter().all(|condition| condition.group().is_none()) {
         "no_capacity: no host is large enough, even when empty; request fewer resources, or add a larger host"

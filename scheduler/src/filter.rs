@@ -2,7 +2,7 @@
 //! of a host, and a `Misfit` is one failed check.
 
 use stratavore_model::constraints::{Condition, Shortage, shortages};
-use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfit, session};
+use stratavore_model::{HostLoad, HostRecord, Misfit, Need, first_misfit_reason, session};
 
 use crate::view::View;
 
@@ -17,7 +17,7 @@ pub struct Reason {
 pub(crate) fn reasons(view: &View<'_>, loads: &[HostLoad], need: &Need<'_>) -> Vec<Reason> {
     let mut counts = Misfit::ALL.map(|misfit| Reason { misfit, hosts: 0 });
     for ((host, _), load) in view.hosts.iter().zip(loads) {
-        if let Some(misfit) = misfit(host, load, need) {
+        if let Some(misfit) = first_misfit_reason(host, load, need) {
             counts[misfit as usize].hosts += 1;
         }
     }
@@ -43,20 +43,25 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
             short.map(|short| format!("has {}", shortage(short))).collect::<Vec<_>>().join("; ")
         }
         Misfit::AntiAffinity => {
-            let mut all = unmet(host, load, need, |condition, wanted| condition.group().is_some() && !wanted);
-            let own = need.constraints.group.iter().filter(|own| load.forbids(own));
-            let unreported = own.filter(|own| {
-                !need.constraints.forbid.iter().any(|one| one.group() == Some(*own) && load.members(own) > 0)
+            let mut texts =
+                unmet(host, load, need, |condition, wanted| condition.group().is_some() && !wanted);
+            let forbidden = need.constraints.group.iter().filter(|own| load.is_group_forbidden(own));
+            let unreported = forbidden.filter(|own| {
+                !need
+                    .constraints
+                    .forbid
+                    .iter()
+                    .any(|condition| condition.group() == Some(*own) && load.member_count(own) > 0)
             });
-            all.extend(unreported.map(|own| format!("has a runner that forbids group {}", own.as_str())));
-            all.join("; ")
+            texts.extend(unreported.map(|own| format!("has a runner that forbids group {}", own.as_str())));
+            texts.join("; ")
         }
         Misfit::Affinity => {
             unmet(host, load, need, |condition, wanted| condition.group().is_some() && wanted).join("; ")
         }
         Misfit::Program => {
-            match need.feature.and_then(|feature| feature.strip_prefix(session::PROGRAM_FEATURE)) {
-                Some(program) if host.features.iter().any(|has| has == session::FEATURE) => {
+            match need.feature.and_then(|feature| feature.strip_prefix(session::PROGRAM_FEATURE_PREFIX)) {
+                Some(program) if host.features.iter().any(|name| name == session::SESSIONS_FEATURE) => {
                     format!("has no {program} on its agent's PATH")
                 }
                 _ => "has a stratavore-agent that is too old for sessions".into(),
@@ -90,8 +95,8 @@ pub(crate) fn untolerated<'a>(host: &'a HostRecord, need: &Need<'a>) -> impl Ite
     host.taints.iter().filter(|taint| !need.constraints.tolerations.contains(taint)).map(String::as_str)
 }
 
-pub(crate) fn shortage(Shortage { name, needed, free, all }: Shortage<'_>) -> String {
-    if all == 0 { format!("no {name}") } else { format!("{free} of {all} {name} free, {needed} needed") }
+pub(crate) fn shortage(Shortage { name, needed, free, total }: Shortage<'_>) -> String {
+    if total == 0 { format!("no {name}") } else { format!("{free} of {total} {name} free, {needed} needed") }
 }
 
 /// The launch option for a condition that must hold (`wanted`) or must not hold.

@@ -148,7 +148,7 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
             Err(reasons) => plan.unplaced.push(Unplaced { runner: runner.id, reasons }),
         }
     }
-    if !(plan.full || plan.more) && view.state.is_at(VERSION_6) {
+    if !(plan.full || plan.more) && view.state.is_version_at_least(VERSION_6) {
         lend_quota_places(&mut planner, &mut plan, now);
     }
     plan
@@ -167,7 +167,8 @@ fn lend_quota_places(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis
     for runner in plan.unplaced.iter().filter_map(|unplaced| state.runner(unplaced.runner)) {
         if runner.spec.god.is_empty()
             && state.waiting(&runner.project).next().is_some()
-            && (stratavore_model::quota::never_fits(state, runner) || planner.fits_nowhere(&Need::of(runner)))
+            && (stratavore_model::quota::exceeds_quota_alone(state, runner)
+                || planner.fits_nowhere(&Need::of(runner)))
         {
             *lenders.entry(&runner.project).or_default() += 1;
         }
@@ -191,7 +192,7 @@ fn lend_quota_places(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis
 /// wait before a restart do not count. `now` is as in [`plan`].
 #[must_use]
 pub fn plan_speculatively<'a>(view: &View<'a>, need: &Need<'a>, count: usize, now: Millis) -> Vec<HostId> {
-    if view.state.queue().len() > view.state.backing_off(now).count() {
+    if view.state.queue().len() > view.state.runners_in_back_off(now).count() {
         return Vec::new();
     }
     let mut planner = Planner::new(view, now);

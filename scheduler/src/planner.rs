@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stratavore_model::constraints::{Amounts, Condition, Group, adjust_amounts, enough_for};
+use stratavore_model::constraints::{Amounts, Condition, Group, adjust_amounts, count_runners_that_fit};
 use stratavore_model::{HostId, Millis, Misfit, Need, RunnerRecord, fits_nowhere, session};
 
 use crate::candidates::{Candidates, HostCache, Hosts};
@@ -56,8 +56,8 @@ const fn is_about_groups(misfit: Misfit) -> bool {
 impl<'v, 'a> Planner<'v, 'a> {
     pub(crate) fn new(view: &'v View<'a>, now: Millis) -> Self {
         let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
-        let waiting = view.state.backing_off(now).filter_map(|(_, id)| view.state.runner(id));
-        for host in waiting.filter_map(|runner| runner.failed_on().next()) {
+        let waiting = view.state.runners_in_back_off(now).filter_map(|(_, id)| view.state.runner(id));
+        for host in waiting.filter_map(|runner| runner.hosts_that_failed_to_start().next()) {
             *failures.entry(host).or_default() += 1;
         }
         Self {
@@ -131,13 +131,13 @@ impl<'v, 'a> Planner<'v, 'a> {
 
     /// The host that the runner's session prefers, unless the runner has failed there.
     fn session_host(&self, runner: &RunnerRecord, failed: &[HostId]) -> Option<usize> {
-        let host = session::of_runner(self.view.state, runner)?.preferred_host()?;
+        let host = session::session_of_runner(self.view.state, runner)?.preferred_host()?;
         self.view.index_of(host).filter(|_| !failed.contains(&host))
     }
 
     /// How many more runners of this need the shared resources allow.
     pub(crate) fn runners_allowed_by_shared(&self, need: &Need<'_>) -> usize {
-        enough_for(&need.constraints.shared, self.view.state.shared_resources(), &self.shared)
+        count_runners_that_fit(&need.constraints.shared, self.view.state.shared_resources(), &self.shared)
     }
 
     fn check_shared(&self, need: &Need<'_>) -> Result<(), Arc<[Reason]>> {
@@ -183,7 +183,7 @@ impl<'v, 'a> Planner<'v, 'a> {
         };
         self.hosts_examined += suitable.len();
         suitable.retain(|index| {
-            hosts.passes(*index, need, |misfit| misfit.is_resource() && !is_about_groups(misfit))
+            hosts.passes(*index, need, |misfit| misfit.is_caused_by_load() && !is_about_groups(misfit))
         });
         if !suitable.is_empty() {
             return None;
@@ -197,7 +197,7 @@ impl<'v, 'a> Planner<'v, 'a> {
         let hosts = &self.hosts;
         let suitable = self.suitable.entry(need.fingerprint()).or_insert_with(|| {
             self.hosts_examined += hosts.loads.len();
-            let is_permanent = |misfit: Misfit| !misfit.is_resource() && !is_about_groups(misfit);
+            let is_permanent = |misfit: Misfit| !misfit.is_caused_by_load() && !is_about_groups(misfit);
             Ok((0..hosts.loads.len()).filter(|index| hosts.passes(*index, need, is_permanent)).collect())
         });
         let suitable = suitable.as_ref().map_err(Arc::clone)?;
@@ -252,5 +252,5 @@ impl<'v, 'a> Planner<'v, 'a> {
 fn failed_on(runner: &RunnerRecord) -> Vec<HostId> {
     // A host that has shut down still counts as ready until its lease expires, so it must be avoided here.
     let down = runner.earlier.last().filter(|start| start.exit.reason == "host_shutdown");
-    runner.failed_on().chain(down.map(|start| start.host)).collect()
+    runner.hosts_that_failed_to_start().chain(down.map(|start| start.host)).collect()
 }

@@ -1,5 +1,5 @@
 //! Preemption: chooses sessions to stop so that a runner that fits no host can start. A stopped session is *parked*: it keeps its
-//! conversation and continues later. The `model` crate decides which sessions may be parked ([`Victim`]). A session is *busy* while it
+//! conversation and continues later. The `model` crate decides which sessions may be parked ([`Preemptibility`]). A session is *busy* while it
 //! works on a message (a turn), and *blocked* while it waits for a spending budget.
 //!
 //! The victims of one runner are parked together, when none of them is busy. The runner then becomes a *nominee* for their host, and the
@@ -9,12 +9,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::command::{PLACEMENTS_MAX, Preempt};
-use stratavore_model::constraints::{Amounts, adjust_amounts, enough_for};
-use stratavore_model::parking::{self, Victim};
+use stratavore_model::constraints::{Amounts, adjust_amounts, count_runners_that_fit};
+use stratavore_model::parking::{self, Preemptibility};
 use stratavore_model::quota::Usage;
 use stratavore_model::{
     HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
-    misfit,
+    first_misfit_reason,
 };
 
 use crate::plan::plan;
@@ -52,7 +52,7 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
         return Vec::new();
     }
     let candidates = candidates(view.state, now);
-    let ready = candidates.values().flatten().filter(|(_, victim)| *victim != Victim::Busy);
+    let ready = candidates.values().flatten().filter(|(_, status)| *status != Preemptibility::Busy);
     let Some(lowest) = ready.map(|it| if is_blocked(it) { i32::MIN } else { it.0.spec.priority }).min()
     else {
         return Vec::new();
@@ -146,7 +146,7 @@ struct Limits<'a> {
 
 impl<'a> Limits<'a> {
     fn new(state: &'a State) -> Self {
-        Self { state, quotas: Usage::of(state), shared: state.shared_in_use().clone() }
+        Self { state, quotas: Usage::from_state(state), shared: state.shared_in_use().clone() }
     }
 
     /// The current limits, with the nominees counted as placed.
@@ -159,25 +159,28 @@ impl<'a> Limits<'a> {
     }
 
     fn allow(&self, runner: &RunnerRecord) -> bool {
-        self.quotas.excess(&runner.project, &runner.spec, 1).is_none()
-            && enough_for(&Need::of(runner).constraints.shared, self.state.shared_resources(), &self.shared)
-                > 0
+        self.quotas.exceeded_quota(&runner.project, &runner.spec, 1).is_none()
+            && count_runners_that_fit(
+                &Need::of(runner).constraints.shared,
+                self.state.shared_resources(),
+                &self.shared,
+            ) > 0
     }
 
     fn take(&mut self, runner: &'a RunnerRecord) {
-        self.quotas.take(&runner.project, &runner.spec);
+        self.quotas.add_runner(&runner.project, &runner.spec);
         adjust_amounts(&mut self.shared, &Need::of(runner).constraints.shared, true);
     }
 }
 
-type Candidate<'a> = (&'a RunnerRecord, Victim);
+type Candidate<'a> = (&'a RunnerRecord, Preemptibility);
 
 /// The sessions that may be parked on each host, in preemption order: blocked ones first, then by lowest priority, then the youngest.
 fn candidates(state: &State, now: Millis) -> BTreeMap<HostId, Vec<Candidate<'_>>> {
     let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for runner in state.sessions().filter_map(|session| session.owner(state)) {
-        if let Some((host, victim)) = runner.host.zip(Victim::of(state, runner, now)) {
-            all.entry(host).or_default().push((runner, victim));
+    for runner in state.sessions().filter_map(|session| session.owning_runner(state)) {
+        if let Some((host, status)) = runner.host.zip(Preemptibility::of(state, runner, now)) {
+            all.entry(host).or_default().push((runner, status));
         }
     }
     for candidates in all.values_mut() {
@@ -186,8 +189,8 @@ fn candidates(state: &State, now: Millis) -> BTreeMap<HostId, Vec<Candidate<'_>>
     all
 }
 
-const fn is_blocked((_, victim): &Candidate<'_>) -> bool {
-    matches!(victim, Victim::Blocked(_))
+const fn is_blocked((_, status): &Candidate<'_>) -> bool {
+    matches!(status, Preemptibility::Blocked(_))
 }
 
 /// A sort key that is greater for runners that were created later.
@@ -200,7 +203,7 @@ fn is_stopping(runner: &RunnerRecord) -> bool {
 }
 
 fn load_with<'a>(load: &HostLoad, runners: impl IntoIterator<Item = &'a RunnerRecord>) -> HostLoad {
-    runners.into_iter().fold(load.clone(), |load, runner| load.with(&Need::of(runner)))
+    runners.into_iter().fold(load.clone(), |load, runner| load.with_runner(&Need::of(runner)))
 }
 
 /// A host as it will be once its stopping runners have left.
@@ -218,7 +221,7 @@ fn projected_hosts<'a>(
     mut candidates: BTreeMap<HostId, Vec<Candidate<'a>>>,
 ) -> BTreeMap<HostId, ProjectedHost<'a>> {
     let mut hosts = BTreeMap::new();
-    for host in view.state.placeable().map(|(host, _)| host) {
+    for host in view.state.placeable_hosts().map(|(host, _)| host) {
         let candidates = candidates.remove(&host.id).unwrap_or_default();
         let ids: BTreeSet<_> = candidates.iter().map(|(runner, _)| runner.id).collect();
         let stays = view.state.runners_on(host.id).filter(|it| !is_stopping(it) && !ids.contains(&it.id));
@@ -239,9 +242,9 @@ fn best<'r, 'a: 'r>(
     let choices =
         hosts.filter_map(|projected| Some((projected.host, projected.victims(need, priority, ready)?)));
     let (host, victims) = choices.min_by_key(|(_, victims)| {
-        let working = victims.iter().filter(|it| !is_blocked(it)).map(|(runner, _)| runner.spec.priority);
+        let priorities = victims.iter().filter(|it| !is_blocked(it)).map(|(runner, _)| runner.spec.priority);
         let oldest = victims.iter().map(|(runner, _)| creation_order(runner)).min();
-        (working.clone().count(), working.max(), victims.len(), Reverse(oldest))
+        (priorities.clone().count(), priorities.max(), victims.len(), Reverse(oldest))
     })?;
     Some(Victims { host, runners: victims.into_iter().map(|(runner, _)| runner).collect(), ready })
 }
@@ -253,13 +256,14 @@ impl<'a> ProjectedHost<'a> {
 
     /// Whether the need fits without parking any session.
     fn will_fit(&self, need: &Need<'_>) -> bool {
-        misfit(self.host, &load_with(&self.fixed, self.candidates.iter().map(|it| it.0)), need).is_none()
+        first_misfit_reason(self.host, &load_with(&self.fixed, self.candidates.iter().map(|it| it.0)), need)
+            .is_none()
     }
 
     /// The sessions to park on this host. If several that are not blocked would be needed, this looks for a single one that is enough.
     fn victims(&self, need: &Need<'_>, priority: i32, ready: bool) -> Option<Vec<Candidate<'a>>> {
-        let yields = |(runner, victim): &Candidate<'_>| {
-            victim.yields_to(runner, priority) && !(ready && *victim == Victim::Busy)
+        let yields = |(runner, status): &Candidate<'_>| {
+            status.yields_to(runner, priority) && !(ready && *status == Preemptibility::Busy)
         };
         let victims = self.minimal_victims(need, yields).filter(|victims| !victims.is_empty())?;
         if victims.iter().filter(|it| !is_blocked(it)).count() <= 1 {
@@ -281,13 +285,13 @@ impl<'a> ProjectedHost<'a> {
     ) -> Option<Vec<Candidate<'a>>> {
         let mut load =
             load_with(&self.fixed, self.candidates.iter().filter(|it| !is_eligible(it)).map(|it| it.0));
-        if misfit(self.host, &load, need).is_some() {
+        if first_misfit_reason(self.host, &load, need).is_some() {
             return None;
         }
         let mut victims = Vec::new();
         for candidate in self.candidates.iter().rev().filter(|it| is_eligible(it)) {
             let spared = load_with(&load, [candidate.0]);
-            if misfit(self.host, &spared, need).is_none() {
+            if first_misfit_reason(self.host, &spared, need).is_none() {
                 load = spared;
             } else {
                 victims.push(*candidate);
@@ -305,7 +309,7 @@ impl Nominees {
     pub(crate) fn of(state: &State) -> Self {
         let mut nominated: Vec<_> = state.nominated().collect();
         nominated.retain(|runner| {
-            !parking::waits_for_budget(state, runner) && !state.may_run_on_unlisted_host(runner)
+            !parking::waits_for_budget(state, runner) && !state.might_run_on_unreported_host(runner)
         });
         nominated.sort_by_key(|runner| (Reverse(runner.spec.priority), runner.queued));
         let mut nominees = Self::default();
@@ -317,7 +321,7 @@ impl Nominees {
             let Some(host) = runner.marks.nominated.and_then(|id| state.host(id)) else { continue };
             let stays = state.runners_on(host.id).filter(|other| !is_stopping(other));
             let load = load_with(&HostLoad::default(), stays.chain(nominees.on(state, host.id)));
-            if limits.allow(runner) && misfit(host, &load, &Need::of(runner)).is_none() {
+            if limits.allow(runner) && first_misfit_reason(host, &load, &Need::of(runner)).is_none() {
                 limits.take(runner);
                 nominees.0.entry(host.id).or_default().push(runner.id);
             }
@@ -331,7 +335,7 @@ impl Nominees {
 
     /// A host's load including its nominees, which is the load that other runners see.
     pub(crate) fn load(&self, state: &State, host: HostId) -> HostLoad {
-        self.on(state, host).fold(state.host_load(host), |load, runner| load.with(&Need::of(runner)))
+        self.on(state, host).fold(state.host_load(host), |load, runner| load.with_runner(&Need::of(runner)))
     }
 
     /// The nominees that fit their host now.
@@ -340,7 +344,7 @@ impl Nominees {
         for host in self.0.keys().filter_map(|id| state.host(*id)) {
             let mut load = state.host_load(host.id);
             for runner in self.on(state, host.id) {
-                if misfit(host, &load, &Need::of(runner)).is_none() {
+                if first_misfit_reason(host, &load, &Need::of(runner)).is_none() {
                     placements.push((runner.id, host.id));
                 }
                 load = load_with(&load, [runner]);
@@ -358,7 +362,7 @@ impl Nominees {
 /// Extends the summary of `stratavore explain` with what preemption means for this runner: why it is parked, or which sessions are parked
 /// for it.
 pub(crate) fn extend_summary(view: &View<'_>, runner: &RunnerRecord, summary: String, now: Millis) -> String {
-    let (state, why) = (view.state, parking::why(view.state, runner));
+    let (state, why) = (view.state, parking::describe_reason(view.state, runner));
     if runner.state != RunnerState::Pending {
         return why.map_or_else(|| summary.clone(), |why| format!("{summary}, to be parked: {why}"));
     }
@@ -368,9 +372,10 @@ pub(crate) fn extend_summary(view: &View<'_>, runner: &RunnerRecord, summary: St
     } else if let Some(until) = runner.backoff_until(now).filter(|_| why.is_some()) {
         format!("it goes on in {} s, on a host that has memory", until.since(now).div_ceil(1000))
     } else if let Some(host) = nominated.and_then(|id| state.host(id)) {
-        let is_for_it = |it: &&RunnerRecord| it.marks.parked.and_then(|it| it.room_for) == Some(runner.id);
+        let is_victim =
+            |other: &&RunnerRecord| other.marks.parked.and_then(|mark| mark.room_for) == Some(runner.id);
         let victims =
-            Victims { host, runners: state.runners_on(host.id).filter(is_for_it).collect(), ready: true };
+            Victims { host, runners: state.runners_on(host.id).filter(is_victim).collect(), ready: true };
         match victims.runners.len() {
             0 => format!("preempting: room was made for it on {}", host.name),
             _ => format!("preempting: {} being parked for it", victims_with_verb(&victims)),

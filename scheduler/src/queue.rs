@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use stratavore_model::constraints::{Amounts, adjust_amounts};
-use stratavore_model::queue::InOrder;
+use stratavore_model::queue::RunnersInStartOrder;
 use stratavore_model::{HostState, Millis, Need, QueuePlace, RunnerRecord, State, VERSION_6};
 
 use crate::plan::QUOTA_WAITERS_MAX;
@@ -41,7 +41,7 @@ struct Project<'a> {
     /// When a runner of the project was last placed.
     served_at: Millis,
     named_resources: Amounts,
-    rest: InOrder<'a>,
+    rest: RunnersInStartOrder<'a>,
     /// How many runners found no host, by the hash of their requirements.
     infeasible_counts: BTreeMap<u64, usize>,
 }
@@ -69,7 +69,7 @@ impl<'a> Queue<'a> {
     pub(crate) fn of(state: &'a State, now: Millis) -> Self {
         let projects = state.queues().filter_map(|(name, placed, rest)| {
             let project = state.project(name)?;
-            let served_at = if state.is_at(VERSION_6) { project.served_at } else { now };
+            let served_at = if state.is_version_at_least(VERSION_6) { project.served_at } else { now };
             let (named_resources, infeasible_counts) = (state.resources_held(name).clone(), BTreeMap::new());
             Some(Project {
                 head: None,
@@ -101,8 +101,8 @@ impl<'a> Queue<'a> {
     }
 
     pub(crate) fn next(&mut self) -> Option<Next<'a>> {
-        let Reverse(place) = self.heap.pop()?;
-        Some(Next { runner: self.projects[place.project].head?, project: place.project })
+        let Reverse(key) = self.heap.pop()?;
+        Some(Next { runner: self.projects[key.project].head?, project: key.project })
     }
 
     /// Records that no host is left for this runner. After [`QUOTA_WAITERS_MAX`] such runners with equal requirements, the rest are
@@ -113,7 +113,7 @@ impl<'a> Queue<'a> {
         let runners = project.infeasible_counts.entry(fingerprint).or_default();
         *runners += 1;
         if *runners >= QUOTA_WAITERS_MAX {
-            project.rest.skip_all(fingerprint);
+            project.rest.skip_fingerprint(fingerprint);
         }
     }
 

@@ -22,13 +22,18 @@ pub(crate) struct QuotaLedger<'a> {
     state: &'a State,
     usage: Usage<'a>,
     reservations: BTreeMap<(Scope, Option<&'a ProjectName>), (&'a RunnerRecord, Excess)>,
-    /// Quotas of which a runner earlier in the queue needs more than half of what is free.
+    /// The quotas where a runner earlier in the queue needs more than half of the free amount.
     scarce: BTreeSet<(Scope, Option<&'a ProjectName>)>,
 }
 
 impl<'a> QuotaLedger<'a> {
     pub(crate) fn of(state: &'a State) -> Self {
-        Self { state, usage: Usage::of(state), reservations: BTreeMap::new(), scarce: BTreeSet::new() }
+        Self {
+            state,
+            usage: Usage::from_state(state),
+            reservations: BTreeMap::new(),
+            scarce: BTreeSet::new(),
+        }
     }
 
     /// Whether the quotas and their reservations allow the runner to be placed now.
@@ -45,7 +50,7 @@ impl<'a> QuotaLedger<'a> {
 
     /// Counts a placed runner.
     pub(crate) fn take(&mut self, runner: &'a RunnerRecord) {
-        self.usage.take(&runner.project, &runner.spec);
+        self.usage.add_runner(&runner.project, &runner.spec);
     }
 
     /// Whether the quotas allow `count` runners like this one to be placed. If not, and the runner has waited long, this reserves the
@@ -94,7 +99,7 @@ impl<'a> QuotaLedger<'a> {
     }
 
     fn excess(&self, runner: &RunnerRecord, count: usize) -> Option<Excess> {
-        self.usage.excess(&runner.project, &runner.spec, count)
+        self.usage.exceeded_quota(&runner.project, &runner.spec, count)
     }
 
     /// The reservation that blocks this runner: the runner that holds it, and the quota that it waits for.
@@ -115,7 +120,7 @@ fn key(scope: Scope, runner: &RunnerRecord) -> (Scope, Option<&ProjectName>) {
 /// Explains which quota or reservation blocks a queued runner, if any does.
 pub(crate) fn why_waiting<'a>(view: &View<'a>, runner: &'a RunnerRecord, now: Millis) -> Option<String> {
     let state = view.state;
-    if !quota::applies(state, &runner.project, &runner.spec) {
+    if !quota::any_quota_applies(state, &runner.project, &runner.spec) {
         return None;
     }
     let (mut ledger, mut queue) = (QuotaLedger::of(state), Queue::of(state, now));
@@ -130,7 +135,7 @@ pub(crate) fn why_waiting<'a>(view: &View<'a>, runner: &'a RunnerRecord, now: Mi
     let (holder, excess) = ledger.reservation_against(runner)?;
     Some(format!(
         "{QUOTA_REACHED}: what is left of {} is kept for {}, which needs more and has waited long ({})",
-        excess.quota(),
+        excess.describe_quota(),
         holder.name,
         excess.remedy()
     ))

@@ -7,9 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_model::constraints::{NO_AMOUNTS, adjust_amounts, enough_for};
+use stratavore_model::constraints::{NO_AMOUNTS, adjust_amounts, count_runners_that_fit};
 use stratavore_model::queue::PRIORITY_STEP_MS;
-use stratavore_model::{HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, misfit};
+use stratavore_model::{
+    HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, first_misfit_reason,
+};
 
 use crate::planner::Planner;
 use crate::queue::Queue;
@@ -91,13 +93,13 @@ pub(crate) fn reserve_shared<'a>(planner: &mut Planner<'_, 'a>, runner: &'a Runn
     let shared = &need.constraints.shared;
     if planner.runners_allowed_by_shared(&need) == 0
         && now.since(runner.created_at) >= RESERVE_AFTER_MS
-        && enough_for(shared, planner.view.state.shared_resources(), &NO_AMOUNTS) > 0
+        && count_runners_that_fit(shared, planner.view.state.shared_resources(), &NO_AMOUNTS) > 0
         && !planner.fits_nowhere(&need)
     {
-        let all = planner.view.state.shared_resources();
+        let totals = planner.view.state.shared_resources();
         let short: Vec<_> = shared
             .iter()
-            .filter(|(name, needed)| planner.shared.get(*name).unwrap_or(&0) + *needed > all[*name])
+            .filter(|(name, needed)| planner.shared.get(*name).unwrap_or(&0) + *needed > totals[*name])
             .collect();
         adjust_amounts(&mut planner.shared, short, true);
     }
@@ -115,7 +117,8 @@ enum Availability {
 fn find_host(planner: &Planner<'_, '_>, runner: &RunnerRecord, need: &Need<'_>) -> Option<Availability> {
     let (view, empty) = (planner.view, HostLoad::default());
     let is_suitable = |host: &HostRecord| {
-        misfit(host, &empty, need).is_none() && runner.failed_on().all(|failed| failed != host.id)
+        first_misfit_reason(host, &empty, need).is_none()
+            && runner.hosts_that_failed_to_start().all(|failed| failed != host.id)
     };
     // The mean size of a host's runners rules out most hosts without examining each runner.
     let may_be_largest = |index: usize| {
@@ -128,7 +131,7 @@ fn find_host(planner: &Planner<'_, '_>, runner: &RunnerRecord, need: &Need<'_>) 
     let (mut has_room, mut suitable) = (false, Vec::new());
     for (index, ((host, _), load)) in view.hosts.iter().zip(&planner.hosts.loads).enumerate() {
         if is_suitable(host) {
-            let is_full = misfit(host, load, need).is_some();
+            let is_full = first_misfit_reason(host, load, need).is_some();
             has_room |= !is_full;
             suitable.extend(may_be_largest(index).then(|| (is_full, lacking(host, load, need), index)));
         }

@@ -58,9 +58,9 @@ fn largest_share<'a>(
     named: impl Iterator<Item = (&'a str, u64)>,
 ) -> u64 {
     let named = named.map(|(name, amount)| share(amount, host.resources.get(name).copied().unwrap_or(0)));
-    let usual =
+    let built_in =
         [share(slots, host.slots.into()), share(cpu, host.cpu_milli), share(memory, host.memory_bytes)];
-    usual.into_iter().chain(named).max().unwrap_or(0)
+    built_in.into_iter().chain(named).max().unwrap_or(0)
 }
 
 /// `taken / whole` in millionths. A total of 0 means unknown, and gives 0.
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_exact_at_the_ends_and_never_overflow() {
+    fn shares_are_exact_for_empty_and_full_and_never_overflow() {
         assert_eq!(share(0, 10), 0);
         assert_eq!(share(5, 10), WHOLE / 2);
         assert_eq!(share(10, 10), WHOLE);

@@ -57,8 +57,8 @@ impl<'a> View<'a> {
     /// Whether a runner waits only for a host. It must not be possibly running from before a restore, waiting before a restart, waiting
     /// for preempted sessions to stop, or waiting for a spending budget.
     pub(crate) fn may_start(&self, runner: &RunnerRecord, now: Millis) -> bool {
-        let may_be_running = self.state.may_run_on_unlisted_host(runner)
-            || (self.expects_hosts && self.state.predates_recovery(runner));
+        let may_be_running = self.state.might_run_on_unreported_host(runner)
+            || (self.expects_hosts && self.state.might_predate_recovery(runner));
         !may_be_running
             && runner.backoff_until(now).is_none()
             && !self.nominees.has(runner)

@@ -74,7 +74,7 @@ fn host() -> impl Strategy<Value = Host> {
 }
 
 fn request() -> impl Strategy<Value = Request> {
-    let some = |max: u64| prop_oneof![4 => Just(0), 1 => 1..=max];
+    let mostly_zero = |max: u64| prop_oneof![4 => Just(0), 1 => 1..=max];
     let rule = || {
         prop_oneof![
             (0..3_u8).prop_map(Rule::Zone),
@@ -83,7 +83,8 @@ fn request() -> impl Strategy<Value = Request> {
         ]
     };
     let conditions = |max| prop::collection::vec((rule(), any::<bool>()), 0..max);
-    let sizes = (0..2_u8, 1..5_usize, some(3), some(5), some(6), some(4), some(2));
+    let sizes =
+        (0..2_u8, 1..5_usize, mostly_zero(3), mostly_zero(5), mostly_zero(6), mostly_zero(4), mostly_zero(2));
     let spread = prop::sample::select(&["", "zone", "host"][..]);
     let rules =
         (prop::option::weighted(0.2, 0..3_u8), any::<bool>(), prop::option::weighted(0.7, 0..2_u8), spread);
@@ -149,12 +150,14 @@ impl Farm {
 
     /// For each resource: its name, the host's total, the amount in use, and the amount that the launch needs.
     fn resources(&self, at: usize, request: &Request) -> [(&'static str, u64, u64, u64); 4] {
-        let one = |name, all, of: fn(&Request) -> u64| (name, all, self.on(at).map(of).sum(), of(request));
+        let row = |name, total, amount: fn(&Request) -> u64| {
+            (name, total, self.on(at).map(amount).sum(), amount(request))
+        };
         [
-            one("slots", self.hosts[at].slots, |request| request.slots),
-            one("cpu cores", CORES, |request| request.cores),
-            one("memory", MEMORY_MIB, |request| request.memory_mib),
-            one("gpu", self.hosts[at].gpus, |request| request.gpus),
+            row("slots", self.hosts[at].slots, |request| request.slots),
+            row("cpu cores", CORES, |request| request.cores),
+            row("memory", MEMORY_MIB, |request| request.memory_mib),
+            row("gpu", self.hosts[at].gpus, |request| request.gpus),
         ]
     }
 
@@ -225,11 +228,11 @@ impl Farm {
             let shares = self
                 .resources(at, request)
                 .map(|(_, all, used, _)| (used * 1_000_000).checked_div(all).unwrap_or(0));
-            let full = shares.into_iter().max().unwrap();
+            let used = shares.into_iter().max().unwrap();
             (
                 Reverse(met),
                 members_nearby,
-                if policy == Policy::Spread { full } else { 1_000_000 - full },
+                if policy == Policy::Spread { used } else { 1_000_000 - used },
                 self.on(at).count(),
                 self.ids[at],
             )
@@ -256,7 +259,7 @@ impl Farm {
             }
             _ if step.starts_with("start a runner of group") => {
                 let group = step.split_once("/g").unwrap().1[..1].parse().ok();
-                let none = Request {
+                let member = Request {
                     slots: 0,
                     cores: 0,
                     memory_mib: 0,
@@ -266,9 +269,9 @@ impl Farm {
                     required: vec![],
                     ..request.clone()
                 };
-                self.running.push((RunnerId::from_random([0; 10]), at, none));
+                self.running.push((RunnerId::from_random([0; 10]), at, member));
             }
-            _ => panic!("no such advice is known: {step}"),
+            _ => panic!("unknown advice: {step}"),
         }
     }
 }
@@ -284,22 +287,24 @@ struct Comparison {
 impl Comparison {
     fn new(hosts: Vec<Host>, policy: Policy) -> Self {
         let mut lab = Lab::new();
-        lab.checked = false;
+        lab.checks_invariants = false;
         let resources = |host: &str, name: &str, amount| SetResources {
             host: host.into(),
             amounts: [(name.into(), amount)].into(),
         };
-        lab.user(Command::SetResources(resources("", "licence", LICENCES))).unwrap();
+        lab.apply_as_admin(Command::SetResources(resources("", "licence", LICENCES))).unwrap();
         let ids: Vec<_> = (0..)
             .zip(&hosts)
             .map(|(at, host)| {
                 let name = format!("h{at}");
-                let id = lab.host(&name, host.slots.try_into().unwrap());
+                let id = lab.add_connected_host(&name, host.slots.try_into().unwrap());
                 let set = host.zone.iter().map(|zone| ("zone".to_owned(), zone.to_string())).collect();
-                lab.user(Command::LabelHost(LabelHost { host: name.clone(), set, remove: vec![] })).unwrap();
+                lab.apply_as_admin(Command::LabelHost(LabelHost { host: name.clone(), set, remove: vec![] }))
+                    .unwrap();
                 let add = host.tainted.then(|| "special".to_owned()).into_iter().collect();
-                lab.user(Command::TaintHost(TaintHost { host: name.clone(), add, remove: vec![] })).unwrap();
-                lab.user(Command::SetResources(resources(&name, "gpu", host.gpus))).unwrap();
+                lab.apply_as_admin(Command::TaintHost(TaintHost { host: name.clone(), add, remove: vec![] }))
+                    .unwrap();
+                lab.apply_as_admin(Command::SetResources(resources(&name, "gpu", host.gpus))).unwrap();
                 let features = host
                     .version
                     .iter()
@@ -318,9 +323,9 @@ impl Comparison {
 
     fn command(&mut self, request: &Request) -> Command {
         let mut launch = self.lab.launch_command(&format!("p{}", request.project), request.count);
-        let conditions = |list: &[(Rule, bool)], sign| {
+        let conditions = |list: &[(Rule, bool)], must_hold| {
             list.iter()
-                .filter(|(_, wanted)| *wanted == sign)
+                .filter(|(_, wanted)| *wanted == must_hold)
                 .map(|(rule, _)| rule.text(request.project).parse().unwrap())
                 .collect()
         };
@@ -348,7 +353,7 @@ impl Comparison {
             request.group.is_some_and(|own| request.required.contains(&(Rule::Group(own), true)));
         let is_impossible =
             requires_itself || (request.gpus > 0 && self.farm.hosts.iter().all(|host| host.gpus == 0));
-        let launched = self.lab.user(command);
+        let launched = self.lab.apply_as_admin(command);
         assert_eq!(launched.is_err(), is_impossible, "{launched:?}");
         let Ok(Reply::Launched { runners, .. }) = launched else { return Vec::new() };
         self.requests.extend(runners.iter().map(|id| (*id, request.clone())));
@@ -376,7 +381,7 @@ impl Comparison {
                 self.farm.running.push((*runner, best, request));
             }
             let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-            let reply = self.lab.system(Command::Assign(Assign { placements })).unwrap();
+            let reply = self.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
             assert!(matches!(&reply, Reply::Assigned { refused, .. } if refused.is_empty()), "{reply:?}");
         }
     }
@@ -385,7 +390,7 @@ impl Comparison {
         let Some((runner, at, _)) = self.farm.running.first().cloned() else { return };
         self.farm.running.remove(0);
         let epoch = self.lab.state.runner(runner).unwrap().epoch.unwrap();
-        let mut ended = self.lab.observed(runner, epoch, 1, RunnerState::Terminated);
+        let mut ended = self.lab.build_observation(runner, epoch, 1, RunnerState::Terminated);
         ended.exit = Some(Exit { code: Some(0), ..Exit::default() });
         self.lab.report(self.farm.ids[at], vec![ended]).unwrap();
     }
@@ -402,10 +407,10 @@ impl Comparison {
     }
 
     fn check(&self, request: &Request, actual: &Explanation) -> bool {
-        let place_of = |id| self.farm.ids.iter().position(|known| *known == id).unwrap();
+        let index_of = |id| self.farm.ids.iter().position(|known| *known == id).unwrap();
         let ranking = self.farm.ranking(request, self.policy);
         let feasible: Vec<_> =
-            actual.hosts.iter().filter(|host| host.feasible).map(|host| place_of(host.host)).collect();
+            actual.hosts.iter().filter(|host| host.feasible).map(|host| index_of(host.host)).collect();
         assert_eq!(
             (feasible, actual.hosts.len()),
             (ranking.clone(), self.farm.ids.len()),
@@ -414,7 +419,7 @@ impl Comparison {
         for verdict in actual.hosts.iter().filter(|host| !host.feasible) {
             let mut reasons: Vec<_> = verdict.reasons.iter().flat_map(|reason| reason.split("; ")).collect();
             reasons.sort_unstable();
-            let misfits = self.farm.misfits(place_of(verdict.host), request);
+            let misfits = self.farm.misfits(index_of(verdict.host), request);
             let agree = reasons.len() == misfits.len()
                 && reasons.iter().zip(&misfits).all(|(text, prefix)| text.starts_with(prefix));
             assert!(agree, "{reasons:?} instead of {misfits:?}");
@@ -434,14 +439,14 @@ impl Comparison {
         {
             let (at, mut farm, mut request) = (host.parse().unwrap(), self.farm.clone(), request.clone());
             if steps.split("; ").any(|step| step.starts_with("wait") && !step.contains(", or ")) {
-                let sought = |other: &Request| {
+                let is_required = |other: &Request| {
                     other.project == request.project
                         && other
                             .group
                             .is_some_and(|group| request.required.contains(&(Rule::Group(group), true)))
                 };
                 // Simulate waiting: the host's runners end. Those of a required group stay, but no longer use resources.
-                farm.running.retain(|(_, host, other)| *host != at || sought(other));
+                farm.running.retain(|(_, host, other)| *host != at || is_required(other));
                 for (.., other) in farm.running.iter_mut().filter(|(_, host, _)| *host == at) {
                     *other = Request {
                         slots: 0,
@@ -482,7 +487,7 @@ proptest! {
             }
             comparison.check_explanations();
             comparison.place();
-            prop_assert!(!comparison.check_explanations(), "somebody waits who fits");
+            prop_assert!(!comparison.check_explanations(), "a runner that fits was not placed");
             preview.place_runners(&runners);
             for runner in runners.into_iter().filter(|_| policy == Policy::Spread) {
                 prop_assert_eq!(preview.state.runner(runner).unwrap().host, comparison.lab.state.runner(runner).unwrap().host);

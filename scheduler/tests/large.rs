@@ -26,7 +26,7 @@ impl Farm {
     fn new(hosts: usize, slots: u32) -> Self {
         let mut lab = Lab::new();
         for at in 0..hosts {
-            lab.host(&format!("h{at}"), slots);
+            lab.add_connected_host(&format!("h{at}"), slots);
         }
         for project in ["small", "large"] {
             lab.create_project(project, 10_000).unwrap();
@@ -38,7 +38,7 @@ impl Farm {
         let mut launch = self.lab.launch_command(project, 1);
         launch.spec.slots = slots;
         let runner = launch.ids[0];
-        self.lab.user(Command::Launch(launch)).unwrap();
+        self.lab.apply_as_admin(Command::Launch(launch)).unwrap();
         runner
     }
 
@@ -51,7 +51,7 @@ impl Farm {
         let mut launch = self.lab.launch_command(project, count);
         change(&mut launch.spec);
         let runners = launch.ids.clone();
-        self.lab.user(Command::Launch(launch)).unwrap();
+        self.lab.apply_as_admin(Command::Launch(launch)).unwrap();
         runners
     }
 
@@ -66,16 +66,16 @@ impl Farm {
         let assign = plan(&View::of(&self.lab.state), self.lab.now).assign;
         self.running.extend(&assign);
         let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-        self.lab.system(Command::Assign(Assign { placements })).unwrap();
+        self.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
         assign.into_iter().map(|(runner, _)| runner).collect()
     }
 
     /// Advances the time by a minute, and ends the oldest running runner.
     fn end_one(&mut self) {
-        self.lab.pass(MINUTE);
+        self.lab.advance_clock(MINUTE);
         let Some((runner, host)) = self.running.pop_front() else { return };
         let epoch = self.lab.state.runner(runner).unwrap().epoch.unwrap();
-        let mut ended = self.lab.observed(runner, epoch, 1, RunnerState::Terminated);
+        let mut ended = self.lab.build_observation(runner, epoch, 1, RunnerState::Terminated);
         ended.exit = Some(Exit { code: Some(0), ..Exit::default() });
         self.lab.report(host, vec![ended]).unwrap();
     }
@@ -101,7 +101,7 @@ fn run_until_placed(farm: &mut Farm, project: &str, runner: RunnerId) -> (u32, u
         farm.launch(project, 1);
         placed += farm.place().len();
     }
-    panic!("it waits for ever: {}", farm.explanation(runner))
+    panic!("the runner was never placed: {}", farm.explanation(runner))
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_runner_that_needs_half_a_host_is_not_starved_by_small_ones() {
         let (minutes, small) = run_until_placed(&mut farm, project, large);
         // About twelve runners must end before one host has four free slots. Most small runners are still placed meanwhile.
         assert!(minutes <= 40, "{minutes} minutes");
-        assert!(small + 5 >= minutes as usize, "{small} small ones in {minutes} minutes");
+        assert!(small + 5 >= minutes as usize, "{small} small runners placed in {minutes} minutes");
     }
 }
 
@@ -133,7 +133,7 @@ fn many_large_runners_do_not_starve_a_small_one() {
     let mut farm = Farm::new(1, 8);
     farm.launch_many(50, "large", 4);
     farm.place();
-    farm.lab.pass(10 * MINUTE);
+    farm.lab.advance_clock(10 * MINUTE);
     for _ in 0..3 {
         let small = farm.launch("small", 1);
         let waited = (0..120).find(|_| {
@@ -152,15 +152,15 @@ fn explanations_mention_reserved_capacity() {
     farm.launch_many(4, "small", 1);
     farm.place();
     let large = farm.launch("large", 2);
-    farm.lab.pass(10 * MINUTE);
+    farm.lab.advance_clock(10 * MINUTE);
     farm.end_one();
     let small = farm.launch("small", 1);
     assert!(farm.place().is_empty());
     let kept = "1 of 1 hosts would do and are full; it is large and has waited long, so capacity that becomes free on h0 is reserved";
     assert!(farm.explanation(large).contains(kept), "{}", farm.explanation(large));
     let name = &farm.lab.state.runner(large).unwrap().name;
-    let keeps = format!("or keep their room for {name}, which is larger and has waited long");
-    assert!(farm.explanation(small).contains(&keeps), "{}", farm.explanation(small));
+    let blocked = format!("or keep their room for {name}, which is larger and has waited long");
+    assert!(farm.explanation(small).contains(&blocked), "{}", farm.explanation(small));
     farm.end_one();
     assert_eq!(farm.place(), [large]);
 }
@@ -171,8 +171,8 @@ fn a_low_priority_runner_waits_for_the_documented_time() {
     for (project, minutes) in [("small", 59..=61), ("large", 29..=31)] {
         let mut farm = Farm::new(1, 1);
         let low = farm.launch_with(project, 1, |spec| spec.priority = -1)[0];
-        let usual = farm.launch("small", 1);
-        assert_eq!(farm.place(), [usual]);
+        let normal = farm.launch("small", 1);
+        assert_eq!(farm.place(), [normal]);
         let (waited, _) = run_until_placed(&mut farm, "small", low);
         assert!(minutes.contains(&waited), "{project}: {waited} minutes");
     }
@@ -194,7 +194,7 @@ fn a_batch_starts_all_at_once_and_is_not_starved_by_single_runners() {
     let hosts: Vec<_> = farm.lab.state.hosts().map(|host| host.id).collect();
     let placements =
         batch.iter().zip(hosts.iter().cycle()).map(|(&runner, &host)| Placement { runner, host }).collect();
-    farm.lab.system(Command::Assign(Assign { placements })).unwrap();
+    farm.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
     assert!(!farm.is_placed(batch[0]));
     let (minutes, _) = run_until_placed(&mut farm, "small", batch[0]);
     assert!(minutes <= 12 && batch.iter().all(|runner| farm.is_placed(*runner)), "{minutes} minutes");
@@ -204,7 +204,7 @@ fn a_batch_starts_all_at_once_and_is_not_starved_by_single_runners() {
 fn an_oversized_batch_reserves_nothing_and_two_batches_do_not_split_a_quota() {
     let mut farm = Farm::new(1, 8);
     let huge = farm.launch_with("large", 9, |spec| spec.together = true)[0];
-    farm.lab.pass(60 * MINUTE);
+    farm.lab.advance_clock(60 * MINUTE);
     assert!(farm.explanation(huge).contains("would take only 8"));
     farm.lab.create_project("narrow", 3).unwrap();
     farm.launch("narrow", 1);
@@ -219,9 +219,9 @@ fn an_oversized_batch_reserves_nothing_and_two_batches_do_not_split_a_quota() {
 #[test]
 fn five_projects_share_three_unequal_hosts_by_their_weights() {
     let mut farm = Farm::new(0, 0);
-    farm.lab.checked = false;
+    farm.lab.checks_invariants = false;
     for (name, slots) in [("a", 40), ("b", 70), ("c", 130)] {
-        farm.lab.host(name, slots);
+        farm.lab.add_connected_host(name, slots);
     }
     let weights = [1_u32, 2, 2, 3, 4];
     let projects: Vec<_> = (0..5).map(|at| format!("p{at}")).collect();
@@ -237,7 +237,7 @@ fn five_projects_share_three_unequal_hosts_by_their_weights() {
             time_zone: None,
             isolation: None,
         };
-        farm.lab.user(Command::UpdateProject(update)).unwrap();
+        farm.lab.apply_as_admin(Command::UpdateProject(update)).unwrap();
         // Each project launches more runners than it can get, and some projects have larger runners than others.
         (0..100 * weight).for_each(|number| _ = farm.launch(project, 1 + number % (1 + at % 3)));
     }
@@ -273,9 +273,10 @@ fn needing(resource: &str, amount: u64) -> impl FnOnce(&mut RunnerSpec) {
     move |spec| spec.constraints = Some(constraints.into())
 }
 
+/// Sets the amount of a resource on a host, or for the whole cluster if `host` is empty.
 fn declare(farm: &mut Farm, host: &str, resource: &str, amount: u64) {
     let set = SetResources { host: host.into(), amounts: [(resource.into(), amount)].into() };
-    farm.lab.user(Command::SetResources(set)).unwrap();
+    farm.lab.apply_as_admin(Command::SetResources(set)).unwrap();
 }
 
 #[test]
@@ -318,7 +319,7 @@ fn a_named_resource_counts_in_the_fair_share_and_for_a_whole_batch() {
 #[test]
 fn only_a_hundred_infeasible_runners_are_examined_and_a_later_one_is_placed() {
     let mut farm = Farm::new(1, 4);
-    farm.lab.checked = false;
+    farm.lab.checks_invariants = false;
     farm.launch_with("small", 1000, |spec| spec.slots = 5);
     let last = farm.launch("small", 1);
     let plan = plan(&View::of(&farm.lab.state), farm.lab.now);
@@ -328,7 +329,7 @@ fn only_a_hundred_infeasible_runners_are_examined_and_a_later_one_is_placed() {
 #[test]
 fn a_long_plan_is_cut_into_entries_between_batches() {
     let mut farm = Farm::new(1, 5000);
-    farm.lab.checked = false;
+    farm.lab.checks_invariants = false;
     for _ in 0..4 {
         farm.launch_with("small", 600, |spec| spec.together = true);
     }

@@ -31,7 +31,7 @@ impl Farm {
     fn new(slots: u32) -> Self {
         let mut lab = Lab::new();
         lab.create_project("web", 100).unwrap();
-        let host = lab.host("a", slots);
+        let host = lab.add_connected_host("a", slots);
         lab.as_host(
             host,
             Command::NotePrograms(NotePrograms { host, features: vec![REQUIRED_FEATURE.into()] }),
@@ -45,13 +45,13 @@ impl Farm {
     }
 
     fn launch(&mut self, priority: i32, slots: u32, is_session: bool) -> RunnerId {
-        self.lab.pass(1);
+        self.lab.advance_clock(1);
         let mut launch = self.lab.launch_command("web", 1);
         let session = is_session
             .then(|| Box::new(SessionSpec { needs: REQUIRED_FEATURE.into(), ..Default::default() }));
         (launch.spec.priority, launch.spec.slots, launch.spec.session) = (priority, slots, session);
         let id = launch.ids[0];
-        self.lab.user(Command::Launch(launch)).unwrap();
+        self.lab.apply_as_admin(Command::Launch(launch)).unwrap();
         id
     }
 
@@ -65,10 +65,12 @@ impl Farm {
     fn place(&mut self) -> Vec<RunnerId> {
         let assign = plan(&View::of(&self.lab.state), self.lab.now).assign;
         let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-        self.lab.system(Command::Assign(Assign { placements })).unwrap();
+        self.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
         for (id, host) in assign.iter().copied() {
             let epoch = self.runner(id).epoch.unwrap();
-            self.lab.report(host, vec![self.lab.observed(id, epoch, 1, RunnerState::Running)]).unwrap();
+            self.lab
+                .report(host, vec![self.lab.build_observation(id, epoch, 1, RunnerState::Running)])
+                .unwrap();
             if let Some(spec) = &self.runner(id).spec.session {
                 self.lab
                     .as_node(Command::JoinSession(JoinSession { session: spec.id, epoch, after: None }))
@@ -81,7 +83,7 @@ impl Farm {
 
     fn update_summary(&mut self, id: RunnerId, change: impl FnOnce(&mut Summary)) {
         let (runner, host) = (self.runner(id), self.host);
-        let session = session::of_runner(&self.lab.state, &runner).unwrap();
+        let session = session::session_of_runner(&self.lab.state, &runner).unwrap();
         let mut summary = Summary { tree: "/srv".into(), ..session.summary.clone() };
         change(&mut summary);
         let notes = vec![SessionNote { session: session.id, epoch: runner.epoch.unwrap(), summary }];
@@ -93,19 +95,20 @@ impl Farm {
         let mut victims = Vec::new();
         for preempt in preemptions(&View::of(&self.lab.state), self.lab.now) {
             victims.extend(&preempt.victims);
-            self.lab.system(Command::Preempt(preempt)).unwrap();
+            self.lab.apply_as_system(Command::Preempt(preempt)).unwrap();
         }
         victims
     }
 
     /// Waits until idle sessions have been quiet long enough to be parked, and then preempts.
     fn preempt(&mut self) -> Vec<RunnerId> {
-        self.lab.pass(QUIET_MS);
+        self.lab.advance_clock(QUIET_MS);
         self.preempt_now()
     }
 
     fn end(&mut self, id: RunnerId, reason: &str) {
-        let mut ended = self.lab.observed(id, self.runner(id).epoch.unwrap(), 2, RunnerState::Terminated);
+        let mut ended =
+            self.lab.build_observation(id, self.runner(id).epoch.unwrap(), 2, RunnerState::Terminated);
         ended.exit = Some(Exit { reason: reason.into(), ..Exit::default() });
         self.lab.report(self.host, vec![ended]).unwrap();
     }
@@ -123,7 +126,7 @@ impl Farm {
             time_zone,
             window,
         };
-        self.lab.user(Command::SetBudget(set)).unwrap();
+        self.lab.apply_as_admin(Command::SetBudget(set)).unwrap();
     }
 
     fn explanation(&self, id: RunnerId) -> String {
@@ -168,10 +171,14 @@ fn plain_commands_tasks_and_attached_or_working_sessions_are_not_parked() {
     );
 
     farm.update_summary(working, |summary| summary.activity = "idle".into());
-    farm.lab.pass(QUIET_MS);
+    farm.lab.advance_clock(QUIET_MS);
     let planned = preemptions(&View::of(&farm.lab.state), farm.lab.now).swap_remove(0);
-    farm.lab.user(Command::UseTerminal(UseTerminal { runner: working, how: "send".into() })).unwrap();
-    farm.lab.system(Command::Preempt(planned)).expect_err("somebody has typed since");
+    farm.lab
+        .apply_as_admin(Command::UseTerminal(UseTerminal { runner: working, how: "send".into() }))
+        .unwrap();
+    farm.lab
+        .apply_as_system(Command::Preempt(planned))
+        .expect_err("the victim received input after the preemption was planned");
     assert_eq!(farm.preempt(), [working]);
 }
 
@@ -184,7 +191,11 @@ fn freed_capacity_goes_to_the_preempting_runner_and_resumed_sessions_are_protect
     assert_eq!(farm.explanation(urgent), "preempting: web-1, web-2 on a are being parked for it");
     assert!(farm.explanation(one).ends_with("to be parked: preempted for web-3"));
     farm.end(one, "parked");
-    assert_eq!((farm.place(), farm.preempt()), (vec![], vec![]), "half of the room is free, and kept");
+    assert_eq!(
+        (farm.place(), farm.preempt()),
+        (vec![], vec![]),
+        "the one free slot is reserved for the urgent runner"
+    );
     farm.end(other, "parked");
     assert_eq!(farm.place(), [urgent]);
     farm.end(urgent, "exited");
@@ -192,7 +203,7 @@ fn freed_capacity_goes_to_the_preempting_runner_and_resumed_sessions_are_protect
 
     farm.launch(5, 1, false);
     assert_eq!(farm.preempt(), NOBODY);
-    farm.lab.pass(PROTECTED_MS);
+    farm.lab.advance_clock(PROTECTED_MS);
     assert_eq!(farm.preempt(), [other]);
     farm.lab.kill(&[other], false).unwrap();
     farm.end(other, "parked");
@@ -203,7 +214,7 @@ fn freed_capacity_goes_to_the_preempting_runner_and_resumed_sessions_are_protect
 fn a_session_without_budget_is_parked_first_and_resumes_only_with_budget() {
     let mut farm = Farm::new(2);
     let (blocked, _idle) = (farm.start_idle_session(9, 1), farm.start_idle_session(-9, 1));
-    farm.lab.pass(QUIET_MS);
+    farm.lab.advance_clock(QUIET_MS);
     farm.set_budget(99);
     let (runner, host) = (farm.runner(blocked), farm.host);
     let (project, account, totals, limits) = Default::default();
@@ -242,14 +253,16 @@ fn a_session_ended_for_memory_waits_for_the_pressure_to_end_and_gives_up_after_f
         farm.explanation(id),
         "parked: memory ran short on a; it goes on in 8 s, on a host that has memory"
     );
-    farm.lab.pass(8000);
+    farm.lab.advance_clock(8000);
     for (memory, placed) in [(true, &[][..]), (false, &[id])] {
-        farm.lab.as_host(host, Command::NotePressure(NotePressure { host, memory })).unwrap();
+        farm.lab
+            .as_host(host, Command::NotePressure(NotePressure { host, memory_pressure: memory }))
+            .unwrap();
         assert_eq!(farm.place(), placed);
     }
     let restarted = [(); 4].map(|()| {
         farm.end(id, "oom");
-        farm.lab.pass(300_000);
+        farm.lab.advance_clock(300_000);
         farm.place() == [id]
     });
     assert_eq!(restarted, [true, true, true, false]);
@@ -264,7 +277,7 @@ fn no_session_is_parked_for_a_runner_that_a_quota_blocks() {
         let (project, cpu_milli, memory_bytes, configured) = Default::default();
         let quotas =
             SetResourceQuotas { project, runners: Some(runners), cpu_milli, memory_bytes, configured };
-        farm.lab.user(Command::SetResourceQuotas(quotas)).unwrap();
+        farm.lab.apply_as_admin(Command::SetResourceQuotas(quotas)).unwrap();
         assert_eq!(farm.preempt(), expected);
     }
 }

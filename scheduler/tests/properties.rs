@@ -15,7 +15,8 @@ use stratavore_model::command::{
     Assign, LabelHost, Launch, NoteForgotten, PLACEMENTS_MAX, Placement, RaiseIncarnation,
 };
 use stratavore_model::{
-    Command, Exit, HostId, HostLoad, Need, Reply, RestartPolicy, RunnerId, RunnerState, invariant, misfit,
+    Command, Exit, HostId, HostLoad, Need, Reply, RestartPolicy, RunnerId, RunnerState, first_misfit_reason,
+    invariant,
 };
 use stratavore_scheduler::{Plan, Policy, View, explain, plan, plan_speculatively};
 
@@ -75,22 +76,27 @@ fn requests() -> impl Strategy<Value = Vec<Request>> {
 
 fn build(hosts: &[HostSpec], requests: &[Request]) -> Lab {
     let mut lab = Lab::new();
-    lab.checked = false;
+    lab.checks_invariants = false;
     for (at, host) in hosts.iter().enumerate() {
         let name = format!("h{at}");
-        let id = if host.ready { lab.host(&name, host.slots) } else { lab.join_host(&name, host.slots) };
+        let id = if host.ready {
+            lab.add_connected_host(&name, host.slots)
+        } else {
+            lab.join_host(&name, host.slots)
+        };
         let set = [("zone".to_owned(), host.zone.to_string())].into();
-        lab.user(Command::LabelHost(LabelHost { host: name.clone(), set, remove: vec![] })).unwrap();
+        lab.apply_as_admin(Command::LabelHost(LabelHost { host: name.clone(), set, remove: vec![] }))
+            .unwrap();
         lab.cordon(&name, host.cordoned).unwrap();
         if host.ready && host.is_unreachable {
-            lab.unreachable(id).unwrap();
+            lab.mark_unreachable(id).unwrap();
         }
     }
     for project in 0..4 {
         lab.create_project(&format!("p{project}"), 3 + 4 * project).unwrap();
     }
     for request in requests {
-        lab.pass(request.after_ms);
+        lab.advance_clock(request.after_ms);
         let mut launch: Launch = lab.launch_command(&format!("p{}", request.project), request.count);
         launch.spec.slots = request.slots;
         launch.spec.cpu_milli = request.cpu_milli;
@@ -101,7 +107,7 @@ fn build(hosts: &[HostSpec], requests: &[Request]) -> Lab {
         if let Some(pinned) = request.pinned.filter(|at| usize::from(*at) < hosts.len()) {
             launch.spec.host = format!("h{pinned}");
         }
-        lab.user(Command::Launch(launch)).unwrap();
+        lab.apply_as_admin(Command::Launch(launch)).unwrap();
     }
     lab
 }
@@ -112,7 +118,7 @@ fn planned(lab: &Lab, policy: Policy) -> Plan {
 
 fn commit(lab: &mut Lab, plan: &Plan) -> (usize, usize) {
     let placements = plan.assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-    match lab.system(Command::Assign(Assign { placements })) {
+    match lab.apply_as_system(Command::Assign(Assign { placements })) {
         Ok(Reply::Assigned { placed, refused }) => (placed.len(), refused.len()),
         other => panic!("{other:?}"),
     }
@@ -125,13 +131,17 @@ fn loads_after(lab: &Lab, plan: &Plan) -> BTreeMap<HostId, HostLoad> {
         let runner = lab.state.runner(*runner).unwrap();
         let need = Need::of(runner);
         let load = loads.get_mut(host).unwrap();
-        assert_eq!(misfit(lab.state.host(*host).unwrap(), load, &need), None, "{runner:?} on {host}");
-        load.take(&need);
+        assert_eq!(
+            first_misfit_reason(lab.state.host(*host).unwrap(), load, &need),
+            None,
+            "{runner:?} on {host}"
+        );
+        load.add_runner(&need);
     }
     // A runner with a reservation counts as if it were placed there.
     for (runner, host) in &plan.reservations {
         let load = loads.get_mut(host).unwrap();
-        *load = load.with(&Need::of(lab.state.runner(*runner).unwrap()));
+        *load = load.with_runner(&Need::of(lab.state.runner(*runner).unwrap()));
     }
     loads
 }
@@ -153,37 +163,37 @@ proptest! {
         let placed = plan.assign.iter().map(|(id, _)| *id).filter(admitted);
         let examined: Vec<RunnerId> = placed.chain(plan.unplaced.iter().map(|u| u.runner)).collect();
         let queue: BTreeSet<_> = lab.state.queue().collect();
-        let once: BTreeSet<_> = examined.iter().copied().collect();
-        prop_assert_eq!(examined.len(), once.len());
+        let unique: BTreeSet<_> = examined.iter().copied().collect();
+        prop_assert_eq!(examined.len(), unique.len());
         if plan.full {
-            let free = lab.state.placeable().map(|(host, _)| host.slots.saturating_sub(loads[&host.id].slots));
+            let free = lab.state.placeable_hosts().map(|(host, _)| host.slots.saturating_sub(loads[&host.id].slots));
             prop_assert_eq!(free.sum::<u32>(), 0);
-            prop_assert!(once.is_subset(&queue));
+            prop_assert!(unique.is_subset(&queue));
         } else {
-            prop_assert_eq!(once, queue);
+            prop_assert_eq!(unique, queue);
         }
         // No runner that still fits was left out.
         for unplaced in &plan.unplaced {
             let need = Need::of(lab.state.runner(unplaced.runner).unwrap());
-            let fits = lab.state.hosts().any(|host| misfit(host, &loads[&host.id], &need).is_none());
+            let fits = lab.state.hosts().any(|host| first_misfit_reason(host, &loads[&host.id], &need).is_none());
             prop_assert!(!fits, "{:?} fits somewhere", unplaced);
-            let named: u32 = unplaced.reasons.iter().map(|reason| reason.hosts).sum();
-            prop_assert_eq!(named as usize, hosts.len());
+            let counted: u32 = unplaced.reasons.iter().map(|reason| reason.hosts).sum();
+            prop_assert_eq!(counted as usize, hosts.len());
         }
         prop_assert_eq!(commit(&mut lab, &plan), (plan.assign.len(), 0));
         prop_assert_eq!(invariant::check(&lab.state), vec![]);
         for host in lab.state.hosts() {
-            prop_assert_eq!(invariant::check_placed(&lab.state, host.id), vec![]);
+            prop_assert_eq!(invariant::check_host_capacity(&lab.state, host.id), vec![]);
         }
         // With a reservation, a second plan may reserve a different host and so free capacity on the first.
-        prop_assert!(!plan.reservations.is_empty() || planned(&lab, policy).assign.is_empty(), "a second plan finds nothing");
+        prop_assert!(!plan.reservations.is_empty() || planned(&lab, policy).assign.is_empty(), "a second plan must be empty");
     }
 
     #[test]
     fn the_same_view_gives_the_same_plan(hosts in hosts(), requests in requests(), policy in policies()) {
         let lab = build(&hosts, &requests);
-        let again = stratavore_model::State::from_rows(lab.state.rows());
-        let other = plan(&View::of(&again).with_policy(policy), lab.now);
+        let reloaded = stratavore_model::State::from_rows(lab.state.rows());
+        let other = plan(&View::of(&reloaded).with_policy(policy), lab.now);
         prop_assert_eq!(planned(&lab, policy), other);
     }
 
@@ -226,7 +236,7 @@ proptest! {
 fn farm(slots: &[u32], wanted: &[usize]) -> Lab {
     let mut lab = Lab::new();
     for (at, slots) in slots.iter().enumerate() {
-        lab.host(&format!("h{at}"), *slots);
+        lab.add_connected_host(&format!("h{at}"), *slots);
     }
     for (at, count) in wanted.iter().enumerate() {
         let project = format!("p{at}");
@@ -249,7 +259,7 @@ fn per_host(plan: &Plan) -> Vec<usize> {
 }
 
 #[test]
-fn spread_evens_out_and_bin_pack_fills_up() {
+fn spread_balances_hosts_and_bin_pack_fills_one_first() {
     let lab = farm(&[10, 10, 10], &[12]);
     assert_eq!(per_host(&planned(&lab, Policy::Spread)), [4, 4, 4]);
     assert_eq!(per_host(&planned(&lab, Policy::BinPack)), [2, 10]);
@@ -260,11 +270,11 @@ fn projects_share_scarce_slots_equally() {
     // The first project launched many runners first. The second project's few do not wait behind all of them.
     let lab = farm(&[6], &[20, 3]);
     let plan = planned(&lab, Policy::Spread);
-    let of = |project: &str| {
+    let placed_of = |project: &str| {
         let runner = |id| lab.state.runner(id).unwrap();
         plan.assign.iter().filter(|(id, _)| runner(*id).project.as_str() == project).count()
     };
-    assert_eq!((of("p0"), of("p1")), (3, 3));
+    assert_eq!((placed_of("p0"), placed_of("p1")), (3, 3));
 }
 
 #[test]
@@ -283,7 +293,7 @@ fn a_starved_project_goes_before_one_with_a_smaller_share() {
     let plan = planned(&lab, Policy::Spread);
     commit(&mut lab, &plan);
     let long_waiting = lab.launch("p0", 1)[0];
-    lab.pass(30 * 60_000);
+    lab.advance_clock(30 * 60_000);
     lab.launch("p1", 2);
     assert_eq!(planned(&lab, Policy::Spread).assign[0].0, long_waiting);
 }
@@ -291,7 +301,7 @@ fn a_starved_project_goes_before_one_with_a_smaller_share() {
 #[test]
 fn a_plan_fits_into_one_entry_and_says_that_there_is_more() {
     let mut lab = farm(&[4000], &[1000, 1000]);
-    lab.checked = false;
+    lab.checks_invariants = false;
     let first = planned(&lab, Policy::Spread);
     assert_eq!((first.assign.len(), first.more), (PLACEMENTS_MAX, true));
     commit(&mut lab, &first);
@@ -304,7 +314,7 @@ fn a_runner_that_fits_nowhere_does_not_block_others() {
     let mut lab = farm(&[4], &[0]);
     let mut huge = lab.launch_command("p0", 1);
     huge.spec.slots = 99;
-    lab.user(Command::Launch(huge)).unwrap();
+    lab.apply_as_admin(Command::Launch(huge)).unwrap();
     lab.launch("p0", 2);
     let plan = planned(&lab, Policy::Spread);
     assert_eq!((plan.assign.len(), plan.unplaced.len()), (2, 1));
@@ -316,12 +326,12 @@ fn runners_that_fit_nowhere_do_not_use_up_the_quota() {
     lab.set_quota("p0", 2).unwrap();
     let mut huge = lab.launch_command("p0", 2);
     huge.spec.labels.insert("gpu".into(), "yes".into());
-    lab.user(Command::Launch(huge.clone())).unwrap();
+    lab.apply_as_admin(Command::Launch(huge.clone())).unwrap();
     let waiting = lab.launch("p0", 3);
     let plan = planned(&lab, Policy::Spread);
     assert_eq!(plan.assign.iter().map(|(id, _)| *id).collect::<Vec<_>>(), waiting[..2]);
     assert_eq!(commit(&mut lab, &plan), (2, 0));
-    assert_eq!(planned(&lab, Policy::Spread).assign, [], "the quota holds");
+    assert_eq!(planned(&lab, Policy::Spread).assign, [], "the quota allows no more runners");
     let summary = |id| explain(&View::of(&lab.state), id, lab.now).unwrap().summary;
     assert!(summary(huge.ids[0]).starts_with("no_host: none of 1 hosts will do"), "{}", summary(huge.ids[0]));
     assert!(summary(waiting[2]).starts_with("quota_reached"), "{}", summary(waiting[2]));
@@ -341,15 +351,15 @@ fn a_full_cluster_does_not_examine_its_queue() {
 fn speculative_placements_match_the_plan_and_never_skip_the_queue() {
     let mut lab = farm(&[3, 1], &[0]);
     let launch = lab.launch_command("p0", 5);
-    let ahead = |lab: &Lab, count| {
+    let speculate = |lab: &Lab, count| {
         plan_speculatively(&View::of(&lab.state), &Need::of_spec(&launch.spec, None), count, lab.now)
     };
-    let guessed = ahead(&lab, 5);
+    let predicted = speculate(&lab, 5);
     lab.launch("p0", 5);
     let plan = planned(&lab, Policy::Spread);
-    assert_eq!(guessed, plan.assign.iter().map(|(_, host)| *host).collect::<Vec<_>>());
-    assert_eq!(guessed.len(), 4, "four slots");
-    assert_eq!(ahead(&lab, 1), [], "others wait");
+    assert_eq!(predicted, plan.assign.iter().map(|(_, host)| *host).collect::<Vec<_>>());
+    assert_eq!(predicted.len(), 4, "there are only four slots");
+    assert_eq!(speculate(&lab, 1), [], "queued runners come first");
 }
 
 #[test]
@@ -357,9 +367,9 @@ fn a_restart_backoff_is_respected_explained_and_blocks_no_other_runner() {
     let mut lab = farm(&[4], &[0]);
     lab.create_project("web", 5).unwrap();
     let host = lab.state.hosts().next().unwrap().id;
-    let runner = lab.launch_policy(RestartPolicy::OnFailure).unwrap();
+    let runner = lab.launch_with_policy(RestartPolicy::OnFailure).unwrap();
     let epoch = lab.assign(runner, host).unwrap();
-    let mut failed = lab.observed(runner, epoch, 1, RunnerState::Terminated);
+    let mut failed = lab.build_observation(runner, epoch, 1, RunnerState::Terminated);
     failed.exit = Some(Exit { code: Some(7), reason: "exited".into(), ..Exit::default() });
     lab.report(host, vec![failed]).unwrap();
     let summary = |lab: &Lab| explain(&View::of(&lab.state), runner, lab.now).unwrap().summary;
@@ -371,12 +381,16 @@ fn a_restart_backoff_is_respected_explained_and_blocks_no_other_runner() {
     );
     let launch = lab.launch_command("p0", 1);
     let need = Need::of_spec(&launch.spec, None);
-    assert_eq!(plan_speculatively(&View::of(&lab.state), &need, 1, lab.now), [host], "it is not in the way");
+    assert_eq!(
+        plan_speculatively(&View::of(&lab.state), &need, 1, lab.now),
+        [host],
+        "a runner in backoff blocks no launch"
+    );
     let other = lab.launch("p0", 1)[0];
     let plan = planned(&lab, Policy::Spread);
     assert_eq!(plan.assign, [(other, host)]);
     commit(&mut lab, &plan);
-    lab.pass(1000);
+    lab.advance_clock(1000);
     let plan = planned(&lab, Policy::Spread);
     assert_eq!(plan.assign, [(runner, host)]);
     assert_eq!(commit(&mut lab, &plan), (1, 0));
@@ -389,23 +403,31 @@ fn runners_avoid_a_host_on_which_starts_fail() {
     let mut lab = farm(&[9, 4], &[0]);
     lab.create_project("web", 9).unwrap();
     let [bad, good] = ["h0", "h1"].map(|name| lab.state.host_named(&name.parse().unwrap()).unwrap().id);
-    let fails = |lab: &mut Lab| {
-        let runner = lab.launch_policy(RestartPolicy::OnFailure).unwrap();
+    let fail_start = |lab: &mut Lab| {
+        let runner = lab.launch_with_policy(RestartPolicy::OnFailure).unwrap();
         let epoch = lab.assign(runner, bad).unwrap();
-        let mut failed = lab.observed(runner, epoch, 1, RunnerState::Failed);
+        let mut failed = lab.build_observation(runner, epoch, 1, RunnerState::Failed);
         failed.exit = Some(Exit { reason: "start_failed".into(), ..Exit::default() });
         lab.report(bad, vec![failed]).unwrap();
     };
     // The other host has less free capacity, so by load alone every runner would go to the host where nothing starts.
     let busy = lab.launch("p0", 1)[0];
     lab.assign(busy, good).unwrap();
-    fails(&mut lab);
+    fail_start(&mut lab);
     let fresh = lab.launch("p0", 1)[0];
-    assert_eq!(planned(&lab, Policy::Spread).assign, [(fresh, bad)], "one failure says little");
-    fails(&mut lab);
-    fails(&mut lab);
-    assert_eq!(planned(&lab, Policy::Spread).assign, [(fresh, good)], "the emptiest host starts nothing");
-    lab.pass(300_000);
+    assert_eq!(
+        planned(&lab, Policy::Spread).assign,
+        [(fresh, bad)],
+        "one failure is not enough to avoid a host"
+    );
+    fail_start(&mut lab);
+    fail_start(&mut lab);
+    assert_eq!(
+        planned(&lab, Policy::Spread).assign,
+        [(fresh, good)],
+        "three failures are enough to avoid it"
+    );
+    lab.advance_clock(300_000);
     let again = planned(&lab, Policy::Spread).assign;
     assert_eq!(again.len(), 4);
     assert!(again.iter().all(|(runner, host)| *runner == fresh || *host == good), "{again:?}");
@@ -425,9 +447,9 @@ fn explanations_name_the_reason() {
     let plan = planned(&lab, Policy::Spread);
     commit(&mut lab, &plan);
     assert!(plan.full);
-    let full = lab.state.queue().next().unwrap();
-    assert_eq!(summary(&lab, full), "no_capacity: 1 of 1 hosts would do and are full");
-    let verdict = &explain(&View::of(&lab.state), full, lab.now).unwrap().hosts[0];
+    let queued = lab.state.queue().next().unwrap();
+    assert_eq!(summary(&lab, queued), "no_capacity: 1 of 1 hosts would do and are full");
+    let verdict = &explain(&View::of(&lab.state), queued, lab.now).unwrap().hosts[0];
     assert_eq!(verdict.reasons, ["has 0 of 1 slots free, 1 needed"]);
     assert!(summary(&lab, plan.assign[0].0).starts_with("it is starting on host h0"));
     let unknown = lab.fresh_runner_id();
@@ -442,13 +464,13 @@ fn p30_a_plan_places_nothing_that_may_run_on_a_host_that_has_not_reported() {
     let host = lab.state.host_named(&"h0".parse().unwrap()).unwrap().id;
     let runner = lab.launch("p0", 1)[0];
     let epoch = lab.assign(runner, host).unwrap();
-    lab.report(host, vec![lab.observed(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
+    lab.report(host, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
     let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
-    lab.system(Command::RaiseIncarnation(raise)).unwrap();
+    lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
     lab.connect(host, "boot-h0", 2, vec![]);
     // The restart gives the runner a queue position after the restore.
     lab.restart(runner).unwrap();
-    assert!(lab.assign(runner, host).is_err(), "apply waits for the other host's list");
+    assert!(lab.assign(runner, host).is_err(), "refused until the other host reports its runners");
     assert_eq!(planned(&lab, Policy::Spread).assign, []);
 }
 
@@ -458,7 +480,7 @@ fn p30_runners_from_before_a_restore_wait_for_unknown_hosts_and_explain_says_so(
     let host = lab.state.host_named(&"h0".parse().unwrap()).unwrap().id;
     let old = lab.launch("p0", 1)[0];
     let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
-    lab.system(Command::RaiseIncarnation(raise)).unwrap();
+    lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
     lab.connect(host, "boot-h0", 2, vec![]);
     let new = lab.launch("p0", 1)[0];
     let planned = |lab: &Lab, expects| plan(&View::of(&lab.state).expecting_hosts(expects), lab.now).assign;

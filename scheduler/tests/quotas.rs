@@ -25,10 +25,10 @@ struct Farm {
 impl Farm {
     fn new(units: u64) -> Self {
         let mut lab = Lab::new();
-        (0..20).for_each(|at| _ = lab.host(&format!("h{at}"), 50));
+        (0..20).for_each(|index| _ = lab.add_connected_host(&format!("h{index}"), 50));
         ["web", "api"].iter().for_each(|name| _ = lab.create_project(name, 1000).unwrap());
         let set = SetResourceQuotas { memory_bytes: Some(units * UNIT), ..Default::default() };
-        lab.user(Command::SetResourceQuotas(set)).unwrap();
+        lab.apply_as_admin(Command::SetResourceQuotas(set)).unwrap();
         Self { lab, running: VecDeque::new() }
     }
 
@@ -36,14 +36,14 @@ impl Farm {
         let mut launch = self.lab.launch_command(project, count);
         (launch.spec.memory_bytes, launch.spec.together) = (units * UNIT, together);
         let ids = launch.ids.clone();
-        self.lab.user(Command::Launch(launch)).unwrap();
+        self.lab.apply_as_admin(Command::Launch(launch)).unwrap();
         ids
     }
 
     fn place(&mut self) -> Vec<RunnerId> {
         let planned = plan(&View::of(&self.lab.state), self.lab.now).assign;
         let placements = planned.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-        let reply = self.lab.system(Command::Assign(Assign { placements })).unwrap();
+        let reply = self.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
         assert!(matches!(&reply, Reply::Assigned { refused, .. } if refused.is_empty()), "{reply:?}");
         self.running.extend(&planned);
         planned.into_iter().map(|(runner, _)| runner).collect()
@@ -51,10 +51,10 @@ impl Farm {
 
     /// Advances the time by a minute, and ends the oldest running runner.
     fn end_one(&mut self) {
-        self.lab.pass(MINUTE);
+        self.lab.advance_clock(MINUTE);
         let (runner, host) = self.running.pop_front().unwrap();
         let epoch = self.lab.state.runner(runner).unwrap().epoch.unwrap();
-        let mut ended = self.lab.observed(runner, epoch, 1, RunnerState::Terminated);
+        let mut ended = self.lab.build_observation(runner, epoch, 1, RunnerState::Terminated);
         ended.exit = Some(Exit { code: Some(0), reason: "exited".into(), ..Exit::default() });
         self.lab.report(host, vec![ended]).unwrap();
     }
@@ -65,7 +65,7 @@ fn a_project_that_comes_later_gets_its_half_of_a_global_quota_at_once() {
     let mut farm = Farm::new(8);
     farm.launch("web", 40, 1, false);
     assert_eq!(farm.place().len(), 8);
-    farm.lab.pass(10 * MINUTE);
+    farm.lab.advance_clock(10 * MINUTE);
     let later = farm.launch("api", 40, 1, false);
     for _ in 0..3 {
         farm.end_one();

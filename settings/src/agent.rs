@@ -20,7 +20,7 @@ pub struct AgentConfig {
 pub struct AgentSection {
     /// Segmentation offload of the UDP socket. Off by default: some network drivers fail with it, and an agent gains nothing.
     pub udp_gso: bool,
-    /// Socket on which systemd starts services for runners, apart from the agent's own; the shipped units name theirs.
+    /// Socket on which systemd starts services for runners, separate from the agent's own service. The shipped unit files set it.
     pub runners_socket: Option<PathBuf>,
     /// How long to keep the output of ended runners, once the cluster has acknowledged their end, and the files of sessions.
     pub retain_days: u32,
@@ -28,7 +28,7 @@ pub struct AgentSection {
     pub retain_runners: u32,
     /// Keep at most this much of their output.
     pub retain_bytes: u64,
-    /// Seconds between two checkpoints (snapshots of a session's files) while its agent program is working.
+    /// Seconds between two checkpoints (snapshots of a session's files) while its coding agent is working.
     pub checkpoint_seconds: u32,
     pub model_proxy: ModelProxy,
     /// Comma-separated programs that are run with `--version`, for launches that require a version.

@@ -4,7 +4,7 @@
 ///
 /// # Errors
 /// A message that shows the accepted forms.
-pub fn bytes(text: &str) -> Result<u64, String> {
+pub fn parse_size(text: &str) -> Result<u64, String> {
     const HELP: &str = "write it like 512M, 2G or 1.5GiB";
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -30,7 +30,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 ///
 /// # Errors
 /// A message that shows the accepted forms.
-pub fn cpu_milli(text: &str) -> Result<u32, String> {
+pub fn parse_cpu_milli(text: &str) -> Result<u32, String> {
     const HELP: &str = "write it like 2, 0.5 or 500m (thousandths of a core)";
     let milli = match text.strip_suffix('m') {
         Some(milli) => milli.parse::<f64>(),
@@ -45,12 +45,12 @@ pub fn cpu_milli(text: &str) -> Result<u32, String> {
 
 /// Parses `17` or `2.5M` into units with this many `decimals`. Moves the decimal point, so nothing is rounded.
 #[must_use]
-pub fn scaled(text: &str, decimals: usize) -> Option<u64> {
+pub fn parse_scaled(text: &str, decimals: usize) -> Option<u64> {
     let suffixes = [(['k', 'K'], 3), (['m', 'M'], 6), (['g', 'G'], 9)];
     let scaled = suffixes.into_iter().find_map(|(suffix, places)| Some((text.strip_suffix(suffix)?, places)));
     let (number, places) = scaled.unwrap_or((text, 0));
     let places = places + decimals;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let is_whole = number.ends_with(|last: char| last.is_ascii_digit()) && fraction.len() <= places;
-    format!("{whole}{fraction:0<places$}").parse().ok().filter(|_| is_whole)
+    let is_exact = number.ends_with(|last: char| last.is_ascii_digit()) && fraction.len() <= places;
+    format!("{whole}{fraction:0<places$}").parse().ok().filter(|_| is_exact)
 }

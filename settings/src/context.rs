@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn files_round_trip_privately() {
+    fn context_files_round_trip_and_must_have_a_private_mode() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/contexts.yaml");
         assert_eq!(Contexts::load(&path).unwrap(), Contexts::default());
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_or_a_yaml_name_is_a_file() {
+    fn a_path_or_a_name_ending_in_yaml_is_resolved_as_a_file() {
         let dir = tempfile::tempdir().unwrap();
         let (all, single) = (dir.path().join("contexts.yaml"), dir.path().join("admin.yaml"));
         let mut contexts = Contexts::default();
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn current_is_what_was_chosen_and_mistakes_are_named() {
+    fn the_current_context_can_be_switched_and_bad_names_are_rejected() {
         let mut contexts = Contexts::default();
         contexts.put("a", context("a"), false).unwrap();
         contexts.put("b", context("b"), false).unwrap();
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_files_are_located_and_keys_never_shown() {
+    fn parse_errors_give_the_location_and_private_keys_are_never_shown() {
         let path = Path::new("contexts.yaml");
         let error =
             Contexts::parse("contexts:\n  a:\n    key: SECRETSECRET\n    nope: 1\n", path).unwrap_err();

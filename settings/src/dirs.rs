@@ -11,8 +11,8 @@ use sha2::{Digest, Sha256};
 
 /// Longest path of a unix socket: `sun_path` has 108 bytes with the final zero.
 pub const SOCKET_PATH_MAX: usize = 107;
-/// Bytes that a directory from [`socket_dir`] leaves for a socket's name, which consists of a runner id, the number of its start and a
-/// suffix.
+/// Bytes that a directory from [`socket_dir`] leaves for a socket's name, which consists of a runner id, its epoch
+/// (start number) and a suffix.
 pub const SOCKET_NAME_MAX: usize = 42;
 
 /// Why a directory cannot be used.
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_private_and_long_or_foreign_ones_are_passed_over() {
+    fn the_socket_directory_is_made_private_and_long_paths_and_symlinks_are_skipped() {
         let base = tempfile::Builder::new().prefix("s").tempdir_in("/tmp").unwrap();
         let long = base.path().join("x".repeat(80));
         fs::create_dir(&long).unwrap();

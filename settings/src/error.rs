@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// An error and its causes on one line, without repeating any text.
 #[must_use]
-pub fn chain(error: &dyn Error) -> String {
+pub fn format_error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -23,7 +23,7 @@ pub fn chain(error: &dyn Error) -> String {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The file of `--config` is not there.
+    /// The file given with `--config` does not exist.
     #[error("there is no configuration file {}; check --config", path.display())]
     Missing { path: PathBuf },
     #[error("cannot read the configuration file {}", path.display())]
@@ -38,7 +38,7 @@ pub enum ConfigError {
     Variable { name: String, message: String },
     #[error("{name} is wrong: {message}")]
     Flag { name: String, message: String },
-    /// A type that does not survive its own serialisation: a bug, not a user error.
+    /// The configuration type does not round-trip through JSON. This is a bug, not a user error.
     #[error("the configuration cannot be put together: {0}")]
     Shape(#[from] serde_json::Error),
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
-use crate::chain;
+use crate::format_error_chain;
 
 /// The exit codes of one program.
 pub trait Code: Copy + fmt::Debug {
@@ -35,12 +35,12 @@ impl<C: Code> Failure<C> {
     }
 
     /// Creates a failure from an error, with the error's sources as the cause.
-    pub fn of(code: C, error: &dyn Error, next: impl Into<String>) -> Self {
-        Self::new(code, error.to_string(), error.source().map(chain).unwrap_or_default(), next)
+    pub fn from_error(code: C, error: &dyn Error, next: impl Into<String>) -> Self {
+        Self::new(code, error.to_string(), error.source().map(format_error_chain).unwrap_or_default(), next)
     }
 
     /// Creates a failure from a message of the form `what: why`, which it splits into error and cause.
-    pub fn saying(code: C, message: impl AsRef<str>, next: impl Into<String>) -> Self {
+    pub fn from_message(code: C, message: impl AsRef<str>, next: impl Into<String>) -> Self {
         let message = message.as_ref();
         let (error, cause) = message.split_once(": ").unwrap_or((message, ""));
         Self::new(code, error, cause, next)
@@ -48,7 +48,7 @@ impl<C: Code> Failure<C> {
 
     /// `what` failed because of `error`, and there is no more specific code.
     pub fn generic(what: &str, error: &dyn Error) -> Self {
-        Self::new(C::GENERIC, what, chain(error), "")
+        Self::new(C::GENERIC, what, format_error_chain(error), "")
     }
 
     /// What and why in one line, for a log.
@@ -87,11 +87,11 @@ mod tests {
     }
 
     #[test]
-    fn there_are_always_three_lines() {
-        let damaged = Failure::saying((), "/d/LOG is damaged: checksum: at 7", "restore it");
+    fn a_failure_is_always_displayed_as_three_lines() {
+        let damaged = Failure::from_message((), "/d/LOG is damaged: checksum: at 7", "restore it");
         assert_eq!(damaged.to_string(), "error: /d/LOG is damaged\ncause: checksum: at 7\nnext: restore it");
         assert_eq!(damaged.message(), "/d/LOG is damaged: checksum: at 7");
-        let bare = Failure::saying((), "port 7 is taken", "");
+        let bare = Failure::from_message((), "port 7 is taken", "");
         assert_eq!(bare.to_string(), format!("error: port 7 is taken\ncause: unknown\nnext: {}", ().next()));
         assert_eq!(bare.message(), "port 7 is taken");
     }

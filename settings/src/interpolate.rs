@@ -46,8 +46,8 @@ fn escape(text: &str, is_secret: bool, environment: &Environment, warn: &mut dyn
         let is_set = environment.get(name).is_some();
         let sign = if let Some(braced) = braced {
             if !is_set && braced[name.len()..].starts_with('}') {
-                let is_shown = !is_secret || text.len() == name.len() + 3;
-                warn(format!("the variable {} is not set", if is_shown { name } else { "in it" }));
+                let may_show_name = !is_secret || text.len() == name.len() + 3;
+                warn(format!("the variable {} is not set", if may_show_name { name } else { "in it" }));
             }
             "$"
         } else if is_set && name != "_" && (!is_secret || text.len() == name.len() + 1) {

@@ -17,7 +17,7 @@ use crate::{file, interpolate, quotas, sections, tilde, tree, yaml};
 /// Keys with these suffixes name a file or a directory.
 const PATH_SUFFIXES: [&str; 3] = ["_file", "_dir", "_socket"];
 
-/// Puts the layers of `sources` together.
+/// Loads and merges the layers of `sources`.
 ///
 /// # Errors
 /// [`ConfigError`] for the first problem, with its location.
@@ -58,24 +58,24 @@ struct Layers<'a, T> {
 impl<T: DeserializeOwned> Layers<'_, T> {
     /// Adds the file at `path`, or else the one that ends in `.yml` instead, if either exists.
     fn add_file_if_present(&mut self, path: &Path) -> Result<(), ConfigError> {
-        let short = path.with_extension("yml");
-        if path.exists() && short.exists() {
+        let yml_path = path.with_extension("yml");
+        if path.exists() && yml_path.exists() {
             self.loaded.warnings.insert(format!(
                 "{} is ignored because {} exists",
-                short.display(),
+                yml_path.display(),
                 path.display()
             ));
         }
-        [path, &short].into_iter().find(|path| path.exists()).map_or(Ok(()), |path| self.add_file(path))
+        [path, &yml_path].into_iter().find(|path| path.exists()).map_or(Ok(()), |path| self.add_file(path))
     }
 
     fn add_file(&mut self, path: &Path) -> Result<(), ConfigError> {
         let text = file::read(path)
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?
             .ok_or_else(|| ConfigError::TooLarge { path: path.to_owned(), limit: file::FILE_BYTES_MAX })?;
-        let wrong =
+        let to_error =
             |((line, column), message)| ConfigError::File { path: path.to_owned(), line, column, message };
-        let mut leaves = yaml::leaves(&text).map_err(wrong)?;
+        let mut leaves = yaml::leaves(&text).map_err(to_error)?;
         let old_quotas =
             leaves.iter_mut().filter(|_| self.own_sections.contains("quotas")).filter_map(quotas::rename);
         self.loaded.warnings.extend(old_quotas.map(|text| format!("{}: {text}", path.display())));
@@ -94,7 +94,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
                 .warnings
                 .extend(renamed.as_deref().or(retired).map(|text| format!("{}: {text}", path.display())));
             if retired.is_none() {
-                self.add_leaf(path, leaf).map_err(wrong)?;
+                self.add_leaf(path, leaf).map_err(to_error)?;
             }
         }
         self.loaded.files.push(path.to_owned());
@@ -106,14 +106,14 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         let Leaf { path, keys_at, value_at, mut value } = leaf;
         self.check_keys(&path)
             .map_err(|(depth, message)| (keys_at.get(depth).copied().unwrap_or(value_at), message))?;
-        let wrong = |message| (value_at, format!("{path}: {message}"));
+        let to_error = |message| (value_at, format!("{path}: {message}"));
         let (environment, warnings, was_empty) = (self.environment, &mut self.loaded.warnings, value == "");
         let mut warn =
             |text| _ = warnings.insert(format!("{}:{}: {path}: {text}", file.display(), value_at.0));
         tree::map_strings(&mut value, &mut |text| {
             interpolate::fill(text, is_secret(&path), environment, &mut warn)
         })
-        .map_err(wrong)?;
+        .map_err(to_error)?;
         let default = tree::get(&self.defaults, &path).cloned().unwrap_or_default();
         let is_unset = value.is_null() || (value == "" && !(was_empty && default.is_string()));
         // An empty section sets nothing, and an empty variable does not override a value from a lower-priority file.
@@ -122,7 +122,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         {
             return Ok(());
         }
-        let value = if is_unset { default } else { self.parse_for_key(&path, value).map_err(wrong)? };
+        let value = if is_unset { default } else { self.parse_for_key(&path, value).map_err(to_error)? };
         self.put(&path, value, &Origin::File(file.to_owned()));
         Ok(())
     }
@@ -138,11 +138,11 @@ impl<T: DeserializeOwned> Layers<'_, T> {
             let Some(known) = section.as_object().filter(|known| !known.is_empty()) else { break };
             section = known.get(key).ok_or_else(|| {
                 let known = known.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-                let above: String = path.split_inclusive('.').take(depth).collect();
+                let prefix: String = path.split_inclusive('.').take(depth).collect();
                 let message = match key.split_once([':', '=']) {
-                    // What follows may be a password.
-                    Some((key, _)) => format!("{above}{key} must be followed by a colon and a space"),
-                    None => format!("{above}{key}: unknown field `{key}`, expected one of {known}"),
+                    // Omit the text after the `:` or `=`, since it may be a password.
+                    Some((key, _)) => format!("{prefix}{key} must be followed by a colon and a space"),
+                    None => format!("{prefix}{key}: unknown field `{key}`, expected one of {known}"),
                 };
                 (depth, message)
             })?;
@@ -155,12 +155,15 @@ impl<T: DeserializeOwned> Layers<'_, T> {
             if sections::is_foreign(tree::section_of(&path), &self.own_sections) {
                 continue;
             }
-            let wrong = |message| ConfigError::Variable { name: name.to_owned(), message };
-            self.check_keys(&path).map_err(|(_, message)| wrong(message))?;
+            let to_error = |message| ConfigError::Variable { name: name.to_owned(), message };
+            self.check_keys(&path).map_err(|(_, message)| to_error(message))?;
             let is_null =
                 matches!(text, "null" | "~") && tree::get(&self.defaults, &path).is_some_and(Value::is_null);
-            let value =
-                if is_null { Value::Null } else { self.parse_for_key(&path, text.into()).map_err(wrong)? };
+            let value = if is_null {
+                Value::Null
+            } else {
+                self.parse_for_key(&path, text.into()).map_err(to_error)?
+            };
             self.put(&path, value, &Origin::Variable(name.to_owned()));
         }
         self.warn_of_single_underscores();
@@ -194,21 +197,22 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         Ok(())
     }
 
-    /// The first interpretation that the key accepts: the text itself, the text in lower case, or the number or boolean that it spells.
+    /// Returns the first of these that fits the key's type: the text itself, the text in lower case, or the text parsed as a
+    /// number, boolean or list.
     fn parse_for_key(&self, path: &str, mut value: Value) -> Result<Value, String> {
         if let Some(text) = value.as_str().filter(|_| PATH_SUFFIXES.iter().any(|end| path.ends_with(end))) {
             value = tilde::expand(text, self.environment.get("HOME")).into();
         }
         let default = tree::get(&self.defaults, path).unwrap_or(&Value::Null);
         let lower = value.as_str().map(|text| text.trim().to_lowercase().into());
-        let spelled = value.as_str().filter(|_| !default.is_string()).and_then(yaml::scalar);
-        let mut refusal = String::new();
-        for reading in [Some(value.clone()), lower, spelled].into_iter().flatten() {
+        let parsed = value.as_str().filter(|_| !default.is_string()).and_then(yaml::scalar);
+        let mut last_error = String::new();
+        for candidate in [Some(value.clone()), lower, parsed].into_iter().flatten() {
             let mut trial = self.defaults.clone();
-            tree::set(&mut trial, path, reading.clone());
+            tree::set(&mut trial, path, candidate.clone());
             match serde_json::from_value::<T>(trial) {
-                Ok(_) => return Ok(reading),
-                Err(error) => refusal = error.to_string(),
+                Ok(_) => return Ok(candidate),
+                Err(error) => last_error = error.to_string(),
             }
         }
         Err(match default {
@@ -216,7 +220,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
                 "this is a section: write `key: value` below it, with a space after the colon".into()
             }
             _ if is_hidden(path, &value) => "it has the wrong type; put text in quotes".into(),
-            _ => refusal
+            _ => last_error
                 .replace("expected u16", "expected a whole number up to 65535")
                 .replace("expected u32", "expected a whole number")
                 .replace("expected u64", "expected a whole number"),

@@ -27,7 +27,7 @@ mod tree;
 pub mod write;
 mod yaml;
 
-pub use error::{ConfigError, chain};
+pub use error::{ConfigError, format_error_chain};
 pub use layers::load;
 pub use loaded::{Loaded, Origin, Row};
 pub use sections::SECTIONS;

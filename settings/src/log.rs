@@ -18,7 +18,7 @@ use crate::stderr::{LineWriter, Queue};
 /// The queue of lines for standard error, shared by the whole process.
 static QUEUE: Queue = Queue::new();
 
-/// How lines look.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
@@ -58,7 +58,7 @@ impl Default for LogOptions {
     }
 }
 
-/// Why there is no log output.
+/// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("log format {text:?} is not known: use auto, human or json")]
@@ -77,21 +77,22 @@ impl LogOptions {
     /// # Errors
     /// [`LogError::Level`].
     pub fn filter(&self) -> Result<EnvFilter, LogError> {
-        let refused = |source| LogError::Level { text: self.level.clone(), source };
+        let invalid_level = |source| LogError::Level { text: self.level.clone(), source };
         let directives = self.directives();
         // `EnvFilter` reads an unknown word as a target name, which would silence all other targets, including ours.
         if directives.split(',').all(is_unknown_word) {
-            return Err(refused(None));
+            return Err(invalid_level(None));
         }
-        EnvFilter::try_new(directives).map_err(|source| refused(Some(source)))
+        EnvFilter::try_new(directives).map_err(|source| invalid_level(Some(source)))
     }
 
-    /// The same options, with a separate level for each of the `libraries` that they do not name.
+    /// Returns these options plus a directive for each `(library, level)` pair whose library `self.level` does not mention.
     #[must_use]
-    pub fn quieter(&self, libraries: &[(&str, &str)]) -> Self {
+    pub fn with_library_levels(&self, libraries: &[(&str, &str)]) -> Self {
         let mut level = self.directives();
-        for (library, own) in libraries.iter().filter(|(library, _)| !self.level.contains(library)) {
-            level.push_str(&format!(",{library}={own}"));
+        for (library, library_level) in libraries.iter().filter(|(library, _)| !self.level.contains(library))
+        {
+            level.push_str(&format!(",{library}={library_level}"));
         }
         Self { format: self.format, level }
     }
@@ -198,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_is_about_our_own_programs() {
+    fn a_plain_level_applies_only_to_our_own_crates() {
         let with = |level: &str| LogOptions { level: level.to_owned(), ..LogOptions::default() }.directives();
         assert_eq!(with("debug"), "warn,stratavore=debug");
         assert_eq!(with("error"), "error");
@@ -206,7 +207,7 @@ mod tests {
         assert_eq!(with("warning"), "warn");
         assert_eq!(with(""), with("info"));
         assert_eq!(with("debug,hyper=off"), "debug,hyper=off");
-        let quiet = LogOptions::default().quieter(&[("sqlx", "error")]);
+        let quiet = LogOptions::default().with_library_levels(&[("sqlx", "error")]);
         assert_eq!(quiet.directives(), "warn,stratavore=info,sqlx=error");
         // The prefix covers all crates of the project: a subscriber with this filter lets their events through.
         let filter = EnvFilter::new(with("info"));

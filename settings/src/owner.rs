@@ -13,15 +13,15 @@ use rustix::fs::{Dir, Mode, OFlags, openat};
 const DEPTH: u32 = 3;
 
 /// Runs `work`. If this process is root, it then gives root's files in `dir` to the user who owned the file `dir/identity` beforehand.
-pub fn keeping<T>(dir: &Path, identity: &str, work: impl FnOnce() -> T) -> T {
+pub fn with_ownership_preserved<T>(dir: &Path, identity: &str, work: impl FnOnce() -> T) -> T {
     let owner = dir.join(identity).symlink_metadata().ok().map(|found| (found.uid(), found.gid()));
-    let done = work();
+    let result = work();
     if let Some(owner) = owner.filter(|(user, _)| *user != 0 && rustix::process::geteuid().is_root())
         && let Err(error) = File::open(dir).and_then(|dir| chown_tree(&dir, owner, DEPTH))
     {
         tracing::warn!(%error, "files in {} may belong to root; give them to user {} with chown -R", dir.display(), owner.0);
     }
-    done
+    result
 }
 
 /// Changes the owner of root's files. It uses descriptors and follows no links, since the service's user can change the directory

@@ -15,7 +15,7 @@ use crate::{amount, file};
 
 pub const NAME: &str = ".stratavore.yaml";
 
-/// Anyone who may launch can make a host read the file, so it must be cheap.
+/// Anyone who may launch can make a host read the file, so reading it must be cheap.
 const BYTES_MAX: u64 = 64 * 1024;
 const TEXT_BYTES_MAX: usize = 256;
 const WARNINGS_MAX: usize = 10;
@@ -37,15 +37,15 @@ impl ProjectFile {
     /// Reads the file in the directory `tree`. Returns the defaults if there is none.
     ///
     /// # Errors
-    /// Why it cannot be used, with the line.
+    /// A message that says why the file cannot be used, with the line number if there is one.
     pub fn read(tree: &Path) -> Result<Self, String> {
         // A host reads with more rights than the tree's author, so no link is followed; and a pipe must not block it.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let opened = match rustix::fs::open(tree.join(NAME), flags, Mode::empty()) {
             Ok(opened) => File::from(opened),
             Err(Errno::NOENT) => {
-                let short = tree.join(".stratavore.yml").exists();
-                let warning = short.then(|| format!(".stratavore.yml is not read; rename it to {NAME}"));
+                let has_yml = tree.join(".stratavore.yml").exists();
+                let warning = has_yml.then(|| format!(".stratavore.yml is not read; rename it to {NAME}"));
                 return Ok(Self { warnings: warning.into_iter().collect(), ..Self::default() });
             }
             Err(Errno::LOOP) => return Err("it is a symbolic link; put the file itself there".into()),
@@ -71,17 +71,17 @@ impl ProjectFile {
         let leaves = yaml::leaves(text).map_err(|((line, _), why)| {
             format!("line {line}: {}", why.replace("log: {level: info}", "quotas: {max_runners: 3}"))
         })?;
-        let mut read = Self::default();
+        let mut parsed = Self::default();
         for mut leaf in leaves {
             leaf.path = leaf.path.trim().to_lowercase().replace('-', "_");
             let renamed = quotas::rename(&mut leaf);
             let line = leaf.keys_at.last().map_or(1, |(line, _)| *line);
-            let warning = read.take(&leaf).map_err(|why| format!("line {line}: {}", one_line(&why)))?;
-            if let Some(warning) = warning.or(renamed).filter(|_| read.warnings.len() < WARNINGS_MAX) {
-                read.warnings.push(format!("{NAME}:{line}: {}", one_line(&warning)));
+            let warning = parsed.take(&leaf).map_err(|why| format!("line {line}: {}", one_line(&why)))?;
+            if let Some(warning) = warning.or(renamed).filter(|_| parsed.warnings.len() < WARNINGS_MAX) {
+                parsed.warnings.push(format!("{NAME}:{line}: {}", one_line(&warning)));
             }
         }
-        Ok(read)
+        Ok(parsed)
     }
 
     /// Applies one key; returns a warning about it, if any.
@@ -116,7 +116,7 @@ impl ProjectFile {
             ("project", "description") => self.description = one_line(text),
             ("claude", "model") => self.model = one_line(text),
             ("claude", "max_tokens") => {
-                let amount = amount::scaled(text, 0).filter(|amount| *amount > 0);
+                let amount = amount::parse_scaled(text, 0).filter(|amount| *amount > 0);
                 self.max_tokens =
                     amount.ok_or_else(|| format!("{path} cannot be {text:?}; write it like 4096"))?;
             }
@@ -134,7 +134,8 @@ impl ProjectFile {
     fn apply_quota(&mut self, key: &str, text: &str) -> Result<(), String> {
         let unknown = || format!("quotas has no key {key:?}, only {}", Quota::ALL.map(Quota::key).join(", "));
         let quota = Quota::ALL.into_iter().find(|quota| quota.key() == key).ok_or_else(unknown)?;
-        let amount = quota.amount(text).map_err(|how| format!("quotas.{key} cannot be {text:?}; {how}"))?;
+        let amount =
+            quota.parse_amount(text).map_err(|hint| format!("quotas.{key} cannot be {text:?}; {hint}"))?;
         match self.quotas[quota as usize].replace(amount) {
             Some(_) => Err(format!("quotas.{key} is given twice, perhaps under its old name")),
             None => Ok(()),

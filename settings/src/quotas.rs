@@ -49,27 +49,27 @@ impl Quota {
     ///
     /// # Errors
     /// A message that shows the accepted forms.
-    pub fn amount(self, text: &str) -> Result<u64, String> {
+    pub fn parse_amount(self, text: &str) -> Result<u64, String> {
         let text = text.trim().to_lowercase();
         if NONE.contains(&text.as_str()) {
             return Ok(0);
         }
-        let (amount, like) = match self {
+        let (amount, example) = match self {
             Self::Runners => (text.parse().ok(), "5"),
             Self::Cpu => (cpu_milli(&text), "4 or 0.5 (cores), or 80% (of one core)"),
             Self::Memory => (memory_bytes(&text), "4G or 512M"),
-            Self::TokensPerDay => (amount::scaled(&text, 0), "500000 or 2.5M"),
+            Self::TokensPerDay => (amount::parse_scaled(&text, 0), "500000 or 2.5M"),
         };
         amount
             .filter(|amount| *amount > 0)
-            .ok_or_else(|| format!("write it like {like}, or none for no limit"))
+            .ok_or_else(|| format!("write it like {example}, or none for no limit"))
     }
 }
 
 fn cpu_milli(text: &str) -> Option<u64> {
     match text.strip_suffix('%') {
-        Some(percent) => amount::scaled(percent.trim_end(), 1),
-        None => amount::cpu_milli(text).ok().map(u64::from),
+        Some(percent) => amount::parse_scaled(percent.trim_end(), 1),
+        None => amount::parse_cpu_milli(text).ok().map(u64::from),
     }
 }
 
@@ -81,7 +81,7 @@ fn memory_bytes(text: &str) -> Option<u64> {
     let is_grouped = text.split_once('.').is_some_and(|(_, rest)| {
         rest.bytes().take_while(u8::is_ascii_digit).count() == 3 && rest.contains('m')
     });
-    amount::bytes(text).ok().filter(|_| !is_grouped)
+    amount::parse_size(text).ok().filter(|_| !is_grouped)
 }
 
 /// If `leaf` has an old key name, renames it, appends the unit that the old name implied, and returns a warning.
@@ -101,9 +101,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_have_one_reading_or_none() {
+    fn equivalent_amounts_parse_equally_and_ambiguous_ones_are_rejected() {
         let all = |quota: Quota, texts: &[&str]| {
-            texts.iter().map(|text| quota.amount(text).ok()).collect::<Vec<_>>()
+            texts.iter().map(|text| quota.parse_amount(text).ok()).collect::<Vec<_>>()
         };
         assert_eq!(all(Quota::Memory, &["2G", "2048", "2048 MB", "2.0GiB"]), [Some(2 << 30); 4]);
         assert_eq!(all(Quota::Cpu, &["0.8", "80%", "80 %", "800m"]), [Some(800); 4]);

@@ -14,7 +14,7 @@ const SYSTEM_FILE: &str = "/etc/stratavore/stratavore.yaml";
 /// Everything that [`crate::load`] looks at.
 #[derive(Debug, Clone)]
 pub struct Sources {
-    /// `--config FILE`: replaces the search, and must be there.
+    /// `--config FILE`: read instead of the files in `search`. It must exist.
     pub config: Option<PathBuf>,
     /// The files to read when `config` is `None`, highest priority first; missing ones are skipped.
     pub search: Vec<PathBuf>,
@@ -92,7 +92,7 @@ impl Environment {
         self.0.iter()
     }
 
-    /// An empty variable counts as unset: that is how compose files and units pass unset ones.
+    /// An empty variable counts as unset: that is how compose files and systemd units pass unset ones.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }

@@ -13,10 +13,10 @@ const WAITING_BYTES_MAX: usize = 1024 * 1024;
 /// How long process exit waits for the last lines to be written.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long an error waits to be written: the failure that it reports may end the process immediately.
+/// How long logging an error waits for the line to be written: the failure that it reports may end the process immediately.
 const ERROR_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What is to be written, in order.
+/// One entry of the queue.
 #[derive(Debug, PartialEq, Eq)]
 enum Piece {
     Line(Vec<u8>),
@@ -62,7 +62,8 @@ impl Queue {
         Self { waiting: Mutex::new(waiting), changed: Condvar::new() }
     }
 
-    /// Starts the thread that writes to `out`, unless there is one. `notice` reports there how many lines were dropped.
+    /// Starts the thread that writes to `out`, unless it is already running. That thread calls `notice` with the number of
+    /// dropped lines.
     ///
     /// # Errors
     /// The system cannot start another thread.
@@ -124,7 +125,7 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    /// Waits briefly for the queue to drain; only once while the reader is stalled.
+    /// Waits briefly for the queue to drain. After a timeout, later calls do not wait until the reader makes progress.
     fn wait_for_error_line(&self) {
         let is_stuck = self.waiting().is_stuck;
         if !is_stuck && !self.drain(ERROR_TIMEOUT) {
@@ -181,7 +182,7 @@ mod tests {
         Box::leak(Box::new(Queue::new()))
     }
 
-    /// A pipe to whose other end the queue writes.
+    /// Makes the queue write to a new pipe, and returns the read end.
     fn piped(queue: &'static Queue) -> BufReader<io::PipeReader> {
         let (reader, out) = io::pipe().unwrap();
         let notices = out.try_clone().unwrap();
@@ -197,7 +198,7 @@ mod tests {
         for n in 0..pushed {
             queue.push(format!("line {n} {:60}\n", "").as_bytes());
         }
-        assert!(!queue.drain(MOMENT), "a pipe holds less than this");
+        assert!(!queue.drain(MOMENT), "the queue cannot drain, because the pipe is full");
         // When the reader resumes, it gets the queued lines, and a count in place of the dropped ones.
         let mut lines = reader.lines().map(Result::unwrap);
         let (mut next, mut notice_count) = (0, 0);
@@ -207,7 +208,7 @@ mod tests {
                 next += missing.parse::<u32>().unwrap();
                 notice_count += 1;
             } else {
-                assert!(line.starts_with(&format!("line {next} ")), "{line:?} in the place of {next}");
+                assert!(line.starts_with(&format!("line {next} ")), "expected line {next}, got {line:?}");
                 next += 1;
             }
         }

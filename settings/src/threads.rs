@@ -6,13 +6,14 @@ use std::thread;
 use crate::failure::{Code, Failure};
 
 /// The advice shown when the limit of threads is reached.
-pub const NEXT: &str = "end some processes, or raise the limit (ulimit -u, TasksMax=, kernel.pid_max)";
+pub const LIMIT_ADVICE: &str =
+    "end some processes, or raise the limit (ulimit -u, TasksMax=, kernel.pid_max)";
 
 /// Checks that `count` more threads can run at once, by starting them and blocking each on a lock until all have started.
 ///
 /// # Errors
 /// A failure with the generic exit code, after which systemd restarts the service.
-pub fn check_room<C: Code>(count: usize) -> Result<(), Failure<C>> {
+pub fn check_can_spawn<C: Code>(count: usize) -> Result<(), Failure<C>> {
     let gate = RwLock::new(());
     thread::scope(|scope| {
         let _closed = gate.write();
@@ -24,7 +25,7 @@ pub fn check_room<C: Code>(count: usize) -> Result<(), Failure<C>> {
             C::GENERIC,
             "cannot start",
             format!("the limit of processes and threads is reached: {error}"),
-            NEXT,
+            LIMIT_ADVICE,
         )
     })
 }

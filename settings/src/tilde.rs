@@ -28,9 +28,9 @@ pub(crate) fn home() -> Option<String> {
     std::env::home_dir()?.into_os_string().into_string().ok()
 }
 
-/// The command line of this process, with the home directory for `~` in the paths of its own options.
+/// The command line of this process, with `~` expanded in the values of its path options.
 #[must_use]
-pub fn arguments() -> Vec<OsString> {
+pub fn expanded_arguments() -> Vec<OsString> {
     in_options(std::env::args_os().collect())
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-/// Calls `visit` with the dotted path and value of every leaf; a non-empty map is no leaf.
+/// Calls `visit` with the dotted path and value of every leaf; everything except a non-empty map is a leaf.
 pub(crate) fn leaves<'a>(value: &'a Value, prefix: &str, visit: &mut impl FnMut(&str, &'a Value)) {
     match value {
         Value::Object(map) if !map.is_empty() => {
@@ -24,15 +24,15 @@ pub(crate) fn get<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
 
 /// Puts `value` at `path`, creating intermediate maps and replacing anything in the way.
 pub(crate) fn set(tree: &mut Value, path: &str, value: Value) {
-    let mut at = tree;
+    let mut node = tree;
     for key in path.split('.') {
-        if !at.is_object() {
-            *at = Value::Object(Map::new());
+        if !node.is_object() {
+            *node = Value::Object(Map::new());
         }
-        let Value::Object(map) = at else { return };
-        at = map.entry(key.to_owned()).or_insert(Value::Null);
+        let Value::Object(map) = node else { return };
+        node = map.entry(key.to_owned()).or_insert(Value::Null);
     }
-    *at = value;
+    *node = value;
 }
 
 /// The top-level keys.
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn set_makes_what_is_missing_and_replaces_what_is_in_the_way() {
+    fn set_creates_missing_maps_and_replaces_scalars_on_the_path() {
         let mut tree = json!({"a": {"b": 1}, "c": null, "d": 2});
         set(&mut tree, "a.x", json!(3));
         set(&mut tree, "c.y.z", json!(4));

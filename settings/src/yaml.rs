@@ -24,10 +24,10 @@ pub(crate) struct Leaf {
 /// # Errors
 /// Where the text is not valid YAML, and why.
 pub(crate) fn leaves(text: &str) -> Result<Vec<Leaf>, (Place, String)> {
-    let wrong = |error| explain(&error, text);
+    let to_error = |error| explain(&error, text);
     // The parser returns a scalar's text as written only if asked for a string. So a first pass finds the structure, and a second reads the
     // text.
-    let shape: Value = serde_saphyr::from_str_with_options(text, options()).map_err(wrong)?;
+    let shape: Value = serde_saphyr::from_str_with_options(text, options()).map_err(to_error)?;
     let mut found = Vec::new();
     match shape {
         Value::Null => {}
@@ -37,7 +37,7 @@ pub(crate) fn leaves(text: &str) -> Result<Vec<Leaf>, (Place, String)> {
             serde_saphyr::with_deserializer_from_str_with_options(text, options(), |reader| {
                 top.deserialize(reader)
             })
-            .map_err(wrong)?;
+            .map_err(to_error)?;
         }
         _ => return Err(((1, 1), "sections are expected, as in `log: {level: info}`".into())),
     }
@@ -125,7 +125,7 @@ impl<'de> Visitor<'de> for Section<'_> {
     }
 }
 
-/// The number, truth value or list that `text` spells.
+/// Parses `text` as a YAML number, boolean, list or other non-string value.
 pub(crate) fn scalar(text: &str) -> Option<Value> {
     serde_saphyr::from_str(text).ok().filter(|value: &Value| !value.is_string())
 }

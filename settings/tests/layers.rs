@@ -62,7 +62,7 @@ fn load_text(text: &str, environment: Environment) -> Result<Loaded<Config>, Con
 }
 
 #[test]
-fn each_layer_beats_the_one_below() {
+fn each_layer_overrides_the_one_below() {
     let files = Files::new();
     let system = files.write(
         "system.yaml",
@@ -90,7 +90,7 @@ fn each_layer_beats_the_one_below() {
 }
 
 #[test]
-fn a_named_file_replaces_the_search_and_must_be_there() {
+fn an_explicit_config_file_replaces_the_search_and_must_exist() {
     let files = Files::new();
     let user = files.write("user.yaml", "daemon: {grpc_port: 2, name: user}\n");
     let named = files.write("named.yaml", "daemon: {grpc_port: 9}\n");
@@ -147,7 +147,7 @@ fn wrong_values_and_invalid_yaml_are_reported_with_their_location() {
 }
 
 #[test]
-fn sections_of_other_programs_are_passed_over_whatever_is_in_them() {
+fn sections_of_other_programs_are_skipped_without_validation() {
     let text = "agent:\n  slots: 5\n  secret: \"${NOT_SET:?only for the agent}\"\ndaemon: {grpc_port: 7}\n";
     assert_eq!(load_text(text, Environment::default()).unwrap().value.daemon.grpc_port, 7);
     let environment = Environment::of([("STRATAVORE_AGENT__SLOTS", "5")]);
@@ -167,7 +167,7 @@ fn variables_are_substituted_inside_quotes_too() {
 }
 
 #[test]
-fn a_missing_variable_is_told_with_its_message() {
+fn a_missing_variable_is_reported_with_its_message() {
     let text = "daemon:\n  admin_password: \"${NOPE:?set it with systemctl edit}\"\n";
     let message = refused(text, Environment::default(), 2, 19);
     assert!(message.contains("NOPE") && message.contains("set it with systemctl edit"), "{message}");
@@ -203,9 +203,11 @@ fn wrong_environment_values_name_the_variable() {
 
 #[test]
 fn wrong_flags_name_the_flag() {
-    let with =
+    let with_flag =
         sources(Vec::new(), Environment::default()).flag("--grpc-port", "daemon.grpc_port", Some(70_000));
-    assert!(matches!(load::<Config>(with), Err(ConfigError::Flag { name, .. }) if name == "--grpc-port"));
+    assert!(
+        matches!(load::<Config>(with_flag), Err(ConfigError::Flag { name, .. }) if name == "--grpc-port")
+    );
 }
 
 #[test]
@@ -228,15 +230,15 @@ fn a_password_is_read_as_it_is_written() {
     let environment = || Environment::of([("word", "x"), ("_", "/bin/sh"), ("PW", "a$b")]);
     let read =
         |written: &str| load_text(&format!("daemon:\n  admin_password: {written}\n"), environment()).unwrap();
-    for same in
+    for literal in
         ["pa$word", "$ecret", "pa$$word", "$", "a$_", "007", "0x1F", "1e3", "No", "~/a", "é$ü", "a\\b$\"c"]
     {
-        assert_eq!(read(same).value.daemon.admin_password, same);
+        assert_eq!(read(literal).value.daemon.admin_password, literal);
     }
-    for (written, meant) in
+    for (written, expected) in
         [("$PW", "a$b"), ("$${PW}", "${PW}"), ("${NO:-c$d}", "c$d"), ("${NO:-${PW}}", "a$b")]
     {
-        assert_eq!(read(written).value.daemon.admin_password, meant);
+        assert_eq!(read(written).value.daemon.admin_password, expected);
     }
     for (written, warnings) in [("pa$word", 0), ("${PW}", 0), ("$PW", 1), ("pa$$word", 1), ("${NO}", 1)] {
         assert_eq!(read(written).warnings.len(), warnings, "{written}");
@@ -244,7 +246,7 @@ fn a_password_is_read_as_it_is_written() {
 }
 
 #[test]
-fn no_refusal_repeats_a_password() {
+fn error_messages_never_contain_a_password() {
     for text in [
         "daemon:\n  admin_password:hunter2\n",
         "daemon: {admin_password:hunter2}",
@@ -262,7 +264,7 @@ fn no_refusal_repeats_a_password() {
 }
 
 #[test]
-fn an_empty_variable_is_not_set() {
+fn an_empty_variable_counts_as_unset() {
     let environment =
         Environment::of([("STRATAVORE_DAEMON__GRPC_PORT", ""), ("STRATAVORE_LOG_LEVEL", ""), ("A", "")]);
     let loaded =
@@ -278,7 +280,7 @@ fn a_misspelled_key_after_a_variable_is_reported() {
 }
 
 #[test]
-fn a_variable_with_one_underscore_is_named_unless_the_file_uses_it() {
+fn a_variable_with_one_underscore_causes_a_warning_unless_the_file_uses_it() {
     let environment = || Environment::of([("STRATAVORE_DAEMON_GRPC_PORT", "7")]);
     let warnings = load_text("", environment()).unwrap().warnings;
     assert!(warnings.first().unwrap().contains("STRATAVORE_DAEMON__GRPC_PORT"));

@@ -17,9 +17,9 @@ fn encodings_line_ends_letter_case_and_old_names_give_the_same_limits() {
     let old = "quotas: {max_concurrent_runners: 3, max_cpu_percent: 80, max_memory_mb: '2048', max_tokens_per_day: 100000}";
     let with_bom = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let utf16 = |order: fn(u16) -> [u8; 2]| with_bom.encode_utf16().flat_map(order).collect::<Vec<_>>();
-    let typed = [text.into(), text.to_uppercase(), text.replace('_', "-"), with_bom.clone(), old.into()];
+    let variants = [text.into(), text.to_uppercase(), text.replace('_', "-"), with_bom.clone(), old.into()];
     for bytes in
-        typed.map(String::into_bytes).into_iter().chain([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)])
+        variants.map(String::into_bytes).into_iter().chain([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)])
     {
         let file = read(&bytes).unwrap();
         assert_eq!(Quota::ALL.map(|quota| file.quota(quota)), [3, 800, 2 << 30, 100_000]);

@@ -1,7 +1,11 @@
-//! The trait that each supported agent program (Claude Code, Codex, ...) implements, and the types that its methods use.
+//! The trait that is implemented for each supported coding agent (Claude Code, Codex, ...), and the types that its methods use.
+//! In this file, "the program" is the coding agent.
 //!
-//! Each session gives its program a private home: a directory for the program's settings and transcripts. The functions in `run.rs`
-//! ask the adapter how to start the program there, and the host's agent asks it how to read the program's files.
+//! The program keeps its settings and transcripts in a directory, its *home*, such as `~/.claude`. A *session* is a conversation
+//! with the program that Stratavore runs and stores. Each session has a separate home, called its *private home*.
+//!
+//! The functions in `run.rs` ask the adapter how to start the program, and pass it the session's settings as a [`Start`]. The
+//! host agent (Stratavore's daemon) asks the adapter how to read the program's files.
 
 use std::path::{Path, PathBuf};
 
@@ -11,26 +15,31 @@ use crate::dialogue::Dialogue;
 use crate::reader::Thread;
 use crate::{Env, Mode, Result, Start, Status, TranscriptEntry};
 
-/// Only `prepare` and `status` access the machine directly. The default methods suit a program that keeps no conversation.
+/// Starts one kind of coding agent and interprets its files.
+///
+/// Only `prepare` and `status` do I/O themselves. The other methods get what they need through their arguments. The default
+/// methods suit a program that keeps no conversation.
 pub(crate) trait Adapter {
     fn properties(&self) -> Properties;
 
     /// Whether the command line starts this adapter's program.
     fn recognises(&self, command: &[String]) -> bool;
 
-    /// False if the arguments start no conversation (such as `--version`), or select an existing one (such as `--resume`).
+    /// Whether Stratavore can manage this command line as a session. It cannot if the arguments start no conversation (such as
+    /// `--version`), or select an existing conversation (such as `--resume`).
     fn can_manage(&self, _command: &[String]) -> bool {
         true
     }
 
-    /// `chat` is true if the user asked for a chat, and `tty` if the runner may have a terminal.
-    fn mode(&self, command: &[String], chat: bool, tty: bool) -> Mode;
+    /// Chooses how the program runs (see [`choose_mode`]). `wants_chat` is true if the user asked for a chat, and `has_tty` if a
+    /// terminal is available.
+    fn mode(&self, command: &[String], wants_chat: bool, has_tty: bool) -> Mode;
 
     /// Decides the arguments, environment and files with which the program starts. It changes nothing on the machine.
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch>;
 
-    /// Whether the program's own settings select the model's endpoint or the network route to it. `has_url` is true if the
-    /// environment names an endpoint.
+    /// Whether the program's own settings select the model's endpoint or the network route to it. If they do, Stratavore does not
+    /// send the requests through its model proxy. `_has_url` is true if an environment variable names an endpoint.
     fn has_own_route(&self, _start: &Start, _host: &Host, _has_url: bool) -> bool {
         false
     }
@@ -40,40 +49,49 @@ pub(crate) trait Adapter {
         Ok(())
     }
 
-    /// Combines `saved`, the status that Stratavore wrote into the private home `dir`, with what the program's own files say.
+    /// Returns the program's status. It combines `saved`, the status that Stratavore wrote into the private home `_dir`, with
+    /// what the program's own files say.
     fn status(&self, _dir: &Path, saved: Status) -> Status {
         saved
     }
 
-    /// Returns a key for the conversation that a transcript file belongs to.
-    fn thread_of<'a>(&self, file: &'a str) -> &'a str {
+    /// Returns a key that identifies the conversation that a transcript file belongs to.
+    fn conversation_key<'a>(&self, file: &'a str) -> &'a str {
         file
     }
 
-    /// Applies one line of a transcript to the state of its conversation, and returns the line's readable entries.
-    fn read(&self, _thread: &mut Thread, _line: &Value) -> Vec<TranscriptEntry> {
+    /// Applies one line of a transcript to `_thread`, the state of the conversation. Returns the entries to show to people for
+    /// that line.
+    fn apply_transcript_line(&self, _thread: &mut Thread, _line: &Value) -> Vec<TranscriptEntry> {
         Vec::new()
     }
 
-    /// Where the program would keep this transcript if it worked in `cwd`.
-    fn local_path(&self, file: &str, _cwd: &Path) -> String {
+    /// The path at which the program would keep the transcript `file` if its working directory were `_cwd`.
+    fn transcript_path_for(&self, file: &str, _cwd: &Path) -> String {
         file.to_owned()
     }
 
-    /// The shell command that resumes a conversation on the user's own machine, where `home` is the program's home directory.
-    fn local_resume(&self, _id: &str, _provider: Option<String>, _home: &Path, _read: Read) -> String {
+    /// The shell command that resumes the conversation `_id` on the user's own machine. `_provider` is the conversation's model
+    /// provider. `_home` is the program's home on that machine, and `_read` reads the settings files there.
+    fn local_resume_command(
+        &self,
+        _id: &str,
+        _provider: Option<String>,
+        _home: &Path,
+        _read: ReadFile,
+    ) -> String {
         String::new()
     }
 }
 
-/// The fixed properties of an agent program. Paths are relative to the program's home directory.
+/// The fixed properties of a coding agent. Paths are relative to the program's home directory.
 #[derive(Default)]
 pub(crate) struct Properties {
     pub(crate) name: &'static str,
     /// The command line to use if the user gives none.
     pub(crate) command: &'static [&'static str],
-    /// The program's name in the output of `--version`, and the oldest supported version. Later versions with the same major number
-    /// are supported too.
+    /// The name that the program prints for `--version`, and the oldest supported version. Later versions with the same major
+    /// number are supported too.
     pub(crate) version: Option<(&'static str, [u32; 3])>,
     /// The environment variable that sets the program's home, and the default home relative to `$HOME`.
     pub(crate) home: Option<(&'static str, &'static str)>,
@@ -81,12 +99,13 @@ pub(crate) struct Properties {
     pub(crate) transcripts: Option<&'static str>,
     /// The paths that are included in checkpoints (the stored snapshots of a session's files).
     pub(crate) checkpointed: &'static [&'static str],
-    /// The user's settings files that are copied to every host, the most important first.
-    pub(crate) personal: &'static [&'static str],
-    /// The file with the login.
+    /// The user's personal settings files, which are copied to the host that runs the session. The most important come first.
+    pub(crate) user_settings_files: &'static [&'static str],
+    /// The name of the file in which the program expects the credentials for the model provider.
     pub(crate) login: Option<&'static str>,
-    /// Files that describe an earlier run and must be removed before the next, each as a folder and a prefix of file names.
-    pub(crate) stale: &'static [(&'static str, &'static str)],
+    /// Files that describe an earlier run and must be removed before the next run. Each pair is a folder and a prefix of file
+    /// names.
+    pub(crate) stale_files: &'static [(&'static str, &'static str)],
 }
 
 impl Properties {
@@ -99,31 +118,32 @@ impl Properties {
 }
 
 /// Reads a file, or returns `None` if it cannot be read.
-pub(crate) type Read<'a> = &'a dyn Fn(&Path) -> Option<Vec<u8>>;
+pub(crate) type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<Vec<u8>>;
 
-/// The information about the machine and the session that [`Adapter::plan`] may use.
+/// The information about the machine and the session that [`Adapter::plan`] can use.
 pub(crate) struct Host<'a> {
     pub(crate) env: Env<'a>,
-    pub(crate) read: Read<'a>,
+    pub(crate) read: ReadFile<'a>,
     /// The directories in which the user asked the program to work. The program must not ask whether to trust them.
-    pub(crate) trusted: Vec<String>,
+    pub(crate) trusted_dirs: Vec<String>,
     /// The transcript files in the private home.
     pub(crate) transcripts: Vec<String>,
-    /// The conversation to resume. Its transcript exists.
+    /// The id of the conversation to resume. It is set only if that conversation's transcript exists.
     pub(crate) resume: Option<String>,
     /// The model provider that the conversation to resume was started with.
     pub(crate) provider: Option<String>,
-    /// The session has a conversation from an earlier run.
+    /// Whether the session has a conversation from an earlier run.
     pub(crate) has_conversation: bool,
 }
 
 impl Host<'_> {
-    /// Joins the prompt of the command line, `typed`, with the message for this run. The prompt is sent only in the session's first
-    /// run.
-    pub(crate) fn first_message(&self, typed: Option<&String>, start: &Start) -> Option<String> {
-        match (typed.filter(|_| !self.has_conversation), &start.message) {
-            (Some(typed), Some(message)) if typed != message => Some(format!("{typed}\n\n{message}")),
-            (typed, message) => typed.or(message.as_ref()).cloned(),
+    /// Returns the first message to send to the program. It consists of `prompt`, from the command line, followed by
+    /// `start.message`, the message that was given for this run. If the session already has a conversation, `prompt` was sent in
+    /// an earlier run and is left out.
+    pub(crate) fn first_message(&self, prompt: Option<&String>, start: &Start) -> Option<String> {
+        match (prompt.filter(|_| !self.has_conversation), &start.message) {
+            (Some(prompt), Some(message)) if prompt != message => Some(format!("{prompt}\n\n{message}")),
+            (prompt, message) => prompt.or(message.as_ref()).cloned(),
         }
     }
 }
@@ -136,32 +156,39 @@ pub(crate) struct Launch {
     pub(crate) env: Vec<(&'static str, String)>,
     /// The files to write before the start: a path relative to the private home, and the content.
     pub(crate) files: Vec<(&'static str, String)>,
-    /// The file to link as the program's login.
+    /// An existing file with credentials for the model provider. The private home gets a link to it, which is named
+    /// [`Properties::login`].
     pub(crate) login: Option<PathBuf>,
     /// Warnings for the user, which are printed on stderr.
-    pub(crate) notes: Vec<String>,
-    /// Give the program an empty stdin. It would otherwise wait for the end of a pipe that is never closed.
+    pub(crate) warnings: Vec<String>,
+    /// Whether to give the program an empty stdin, for a program that would otherwise wait forever for the end of its input.
     pub(crate) no_stdin: bool,
-    /// The protocol in which this process talks to the program. Without one, the program replaces this process.
+    /// The protocol in which the current process exchanges messages with the program. With `None`, the program replaces the
+    /// current process (`exec`).
     pub(crate) dialogue: Option<Box<dyn Dialogue>>,
     /// The first message of the dialogue.
     pub(crate) message: Option<String>,
 }
 
 impl Launch {
-    pub(crate) fn add<'a>(&mut self, arguments: impl IntoIterator<Item = &'a str>) {
+    pub(crate) fn add_arguments<'a>(&mut self, arguments: impl IntoIterator<Item = &'a str>) {
         self.arguments.extend(arguments.into_iter().map(str::to_owned));
     }
 }
 
-/// Chooses the mode for a program that supports all three. `task` is true if the command line asks for a non-interactive run, and
-/// `prompt` if it has a prompt.
-pub(crate) fn mode(task: bool, prompt: bool, chat: bool, tty: bool) -> Mode {
-    if chat {
+/// Chooses among the three modes. In `Terminal` mode the program shows its own screen. In the other two, the conversation is
+/// printed as lines of text: a `Task` ends when its work is done, and a `Chat` waits for the next message.
+pub(crate) fn choose_mode(
+    wants_non_interactive: bool,
+    has_prompt: bool,
+    wants_chat: bool,
+    has_tty: bool,
+) -> Mode {
+    if wants_chat {
         Mode::Chat
-    } else if task || (prompt && !tty) {
+    } else if wants_non_interactive || (has_prompt && !has_tty) {
         Mode::Task
-    } else if tty {
+    } else if has_tty {
         Mode::Terminal
     } else {
         Mode::Chat

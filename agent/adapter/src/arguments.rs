@@ -1,34 +1,37 @@
-//! Parses the command line of an agent program far enough to distinguish the prompt from the values of options.
+//! Parses the command line of a coding agent, such as Claude Code, just enough to tell the prompt from the values of options. A
+//! *word* is one element of the command line.
 
-/// The options of a program. Each field is a list of names separated by spaces. An option that is in no list takes the next word as
-/// its value, unless that word is an option.
+/// Describes how a coding agent's options take values. Each field is a list of option names separated by spaces. An option that
+/// is in no list takes the next word as its value, unless that word is an option.
 pub(crate) struct Grammar {
     /// Options that take no value.
     pub(crate) switches: &'static str,
-    /// Options that take the next word, even if it begins with a dash.
+    /// Options whose value is free text. They take the next word, even if it begins with a dash.
     pub(crate) texts: &'static str,
-    /// Options that take all words up to the next option.
+    /// Options whose value is a list. They take all words up to the next option.
     pub(crate) lists: &'static str,
 }
 
+/// A parsed command line. In its methods, `names` is a list of names separated by spaces.
 #[derive(Debug, Default)]
 pub(crate) struct Arguments {
     pub(crate) options: Vec<ParsedOption>,
     /// The positional arguments: subcommands and the prompt.
-    pub(crate) words: Vec<String>,
-    /// How many of the words stand before `--`.
-    words_before_separator: usize,
+    pub(crate) positionals: Vec<String>,
+    /// How many of the positional arguments come before `--`.
+    positionals_before_separator: usize,
 }
 
 #[derive(Debug)]
 pub(crate) struct ParsedOption {
     pub(crate) name: String,
+    /// The option's value, or its first value if it has several.
     pub(crate) value: Option<String>,
     /// The option and its values as the user wrote them.
-    pub(crate) typed: Vec<String>,
+    pub(crate) original_words: Vec<String>,
 }
 
-/// Whether `name` is in the list `names`, which is separated by whitespace.
+/// Whether `name` is one of the whitespace-separated `names`.
 pub(crate) fn is_in_list(names: &str, name: &str) -> bool {
     names.split_whitespace().any(|other| other == name)
 }
@@ -38,74 +41,79 @@ fn is_option(word: &str) -> bool {
 }
 
 impl Grammar {
+    /// Parses `command`, whose first word is the coding agent's executable.
     pub(crate) fn parse(&self, command: &[String]) -> Arguments {
         let mut parsed = Arguments::default();
         let mut rest: Vec<String> = command.iter().skip(1).rev().cloned().collect();
         while let Some(word) = rest.pop().filter(|word| word != "--") {
             if is_option(&word) {
-                parsed.options.push(self.option(&word, &mut rest));
+                parsed.options.push(self.parse_option(&word, &mut rest));
             } else {
-                parsed.words.push(word);
+                parsed.positionals.push(word);
             }
         }
-        parsed.words_before_separator = parsed.words.len();
-        parsed.words.extend(rest.into_iter().rev());
+        parsed.positionals_before_separator = parsed.positionals.len();
+        parsed.positionals.extend(rest.into_iter().rev());
         parsed
     }
 
     /// Parses the option `word`, and pops its values from `rest`, which holds the remaining words in reverse order.
-    fn option(&self, word: &str, rest: &mut Vec<String>) -> ParsedOption {
-        let long = word.starts_with("--");
-        let joined =
-            if long { word.split_once('=') } else { word.split_at_checked(2).filter(|_| word.len() > 2) };
-        let name = joined.map_or(word, |(name, _)| name).to_owned();
-        let mut typed = vec![name.clone()];
-        match joined {
-            Some((_, more)) if !long && is_in_list(self.switches, &name) => rest.push(format!("-{more}")),
+    fn parse_option(&self, word: &str, rest: &mut Vec<String>) -> ParsedOption {
+        let is_long = word.starts_with("--");
+        // The word can hold more than the name: a value (`--model=x`, `-mx`), or further short options (`-pc`).
+        let name_and_suffix =
+            if is_long { word.split_once('=') } else { word.split_at_checked(2).filter(|_| word.len() > 2) };
+        let name = name_and_suffix.map_or(word, |(name, _)| name).to_owned();
+        let mut words = vec![name.clone()];
+        match name_and_suffix {
+            Some((_, more_options)) if !is_long && is_in_list(self.switches, &name) => {
+                rest.push(format!("-{more_options}"))
+            }
             Some((_, value)) => {
                 return ParsedOption {
                     name,
                     value: Some(value.trim_start_matches('=').to_owned()),
-                    typed: vec![word.to_owned()],
+                    original_words: vec![word.to_owned()],
                 };
             }
             None if is_in_list(self.switches, &name) => {}
-            None if is_in_list(self.texts, &name) => typed.extend(rest.pop()),
+            None if is_in_list(self.texts, &name) => words.extend(rest.pop()),
             None => {
                 let max_values = if is_in_list(self.lists, &name) { usize::MAX } else { 1 };
-                typed.extend(std::iter::from_fn(|| rest.pop_if(|next| !is_option(next))).take(max_values));
+                words.extend(std::iter::from_fn(|| rest.pop_if(|next| !is_option(next))).take(max_values));
             }
         }
-        ParsedOption { name, value: typed.get(1).cloned(), typed }
+        ParsedOption { name, value: words.get(1).cloned(), original_words: words }
     }
 }
 
 impl Arguments {
-    pub(crate) fn has(&self, names: &str) -> bool {
+    pub(crate) fn has_option(&self, names: &str) -> bool {
         self.options.iter().any(|option| is_in_list(names, &option.name))
     }
 
-    /// Whether the word at `index` is one of these subcommands.
+    /// Whether the positional argument at `index` is one of the subcommands in `names`. An argument after `--` is never a
+    /// subcommand.
     pub(crate) fn has_subcommand(&self, index: usize, names: &str) -> bool {
-        index < self.words_before_separator
-            && self.words.get(index).is_some_and(|word| is_in_list(names, word))
+        index < self.positionals_before_separator
+            && self.positionals.get(index).is_some_and(|word| is_in_list(names, word))
     }
 
     /// Removes the options with these names, and returns the value of the last one.
-    pub(crate) fn take_value(&mut self, names: &str) -> Option<String> {
+    pub(crate) fn remove_option_value(&mut self, names: &str) -> Option<String> {
         self.options.extract_if(.., |option| is_in_list(names, &option.name)).last()?.value
     }
 
     /// Removes the options with these names, and returns them as the user wrote them.
-    pub(crate) fn take(&mut self, names: &str) -> Vec<String> {
+    pub(crate) fn remove_options(&mut self, names: &str) -> Vec<String> {
         self.options
             .extract_if(.., |option| is_in_list(names, &option.name))
-            .flat_map(|option| option.typed)
+            .flat_map(|option| option.original_words)
             .collect()
     }
 
-    /// The remaining options as the user wrote them.
-    pub(crate) fn typed(&self) -> impl Iterator<Item = &str> {
-        self.options.iter().flat_map(|option| &option.typed).map(String::as_str)
+    /// The options that have not been removed, with their values, as the user wrote them.
+    pub(crate) fn option_words(&self) -> impl Iterator<Item = &str> {
+        self.options.iter().flat_map(|option| &option.original_words).map(String::as_str)
     }
 }

@@ -1,6 +1,9 @@
-//! Moves conversations of Claude Code and Codex between a user's own machine and the cluster. The command line uses this file to
-//! find a conversation that was started without Stratavore, and to install one from the cluster so that the local program can
-//! resume it.
+//! Moves conversations of the coding agents Claude Code and Codex between a user's own machine and the cluster. The CLI uses this
+//! module to find a conversation that was started without Stratavore. It also uses the module to install a conversation from the
+//! cluster, so that the local coding agent can resume it.
+//!
+//! A coding agent records each conversation in a *transcript*, a file of JSON lines. It keeps the transcripts in its *home*, such
+//! as `~/.claude`. A *sub-agent* is a helper that a coding agent starts, and has its own transcript.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,57 +15,67 @@ use serde::{Deserialize, Serialize};
 use crate::reader::Thread;
 use crate::{Env, Error, Kind, Result, files};
 
-const KINDS: [Kind; 2] = [Kind::Claude, Kind::Codex];
+const SUPPORTED_KINDS: [Kind; 2] = [Kind::Claude, Kind::Codex];
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Conversation {
+    /// Which coding agent the conversation belongs to.
     pub kind: Kind,
-    /// The id that the agent program has given the conversation.
+    /// The coding agent's own id for the conversation.
     pub own_id: String,
-    /// Each transcript's path, as [`Kind::transcripts`] returns it, and its complete lines.
+    /// For each transcript, its path relative to the home, and its content without any incomplete last line.
     pub files: Vec<(String, Vec<u8>)>,
 }
 
-/// The identity of a conversation, read from the first lines of its transcript.
+/// The identity and location of a conversation. The identity is read from the first lines of the transcript.
 pub(crate) struct TranscriptHeader {
     pub(crate) id: String,
-    /// The conversation that started this one, if this one belongs to a sub-agent.
+    /// If the transcript is that of a sub-agent, the id of the conversation that started the sub-agent.
     pub(crate) parent: Option<String>,
+    /// The model provider that the conversation uses.
     pub(crate) provider: Option<String>,
     kind: Kind,
     home: PathBuf,
+    /// The transcript's path relative to `home`.
     file: String,
     cwd: String,
-    changed: Option<SystemTime>,
+    modified_at: Option<SystemTime>,
 }
 
-/// Reads the headers of those transcripts that hold a conversation. The most recently modified one comes last.
+/// Reads the headers of `transcripts`, skipping files that hold no conversation. The most recently modified transcript comes
+/// last.
+///
+/// Claude Code's sub-agents are skipped too: their files are in a `subagents` folder, whose path already names the parent
+/// conversation. Codex's sub-agents do get a header, with `parent` set.
 pub(crate) fn read_headers(kind: Kind, home: &Path, transcripts: &[String]) -> Vec<TranscriptHeader> {
-    let header = |file: &String| {
-        let (path, mut thread) = (home.join(file), Thread::default());
+    let read_header = |file: &String| {
+        // A `Thread` collects what the lines read so far say about the conversation. The *adapter* of a coding agent knows
+        // that agent's file formats and paths.
+        let (path, mut parsed) = (home.join(file), Thread::default());
         let id = files::json_lines(&path).find_map(|line| {
-            kind.adapter().read(&mut thread, &line);
-            thread.id.take()
+            kind.adapter().apply_transcript_line(&mut parsed, &line);
+            parsed.id.take()
         })?;
-        // When the program copies a conversation, the lines keep the old id. The program resumes the copy by the id in its file
-        // name.
-        let named = kind.adapter().thread_of(file);
-        let id = if is_safe_id(named) && named.len() == id.len() { named.to_owned() } else { id };
-        let changed = path.metadata().and_then(|it| it.modified()).ok();
+        // When a coding agent copies a conversation, the copied lines keep the old id, but the copy is resumed by the id in its
+        // file name. The file name therefore takes precedence if it looks like an id.
+        let id_in_name = kind.adapter().conversation_key(file);
+        let id =
+            if is_safe_id(id_in_name) && id_in_name.len() == id.len() { id_in_name.to_owned() } else { id };
+        let modified_at = path.metadata().and_then(|metadata| metadata.modified()).ok();
         Some(TranscriptHeader {
             id,
-            parent: thread.parent,
-            provider: thread.provider,
+            parent: parsed.parent,
+            provider: parsed.provider,
             kind,
             home: home.to_owned(),
             file: file.clone(),
-            cwd: thread.cwd,
-            changed,
+            cwd: parsed.cwd,
+            modified_at,
         })
     };
     let mut headers: Vec<_> =
-        transcripts.iter().filter(|file| !file.contains("/subagents/")).filter_map(header).collect();
-    headers.sort_by_key(|header| header.changed);
+        transcripts.iter().filter(|file| !file.contains("/subagents/")).filter_map(read_header).collect();
+    headers.sort_by_key(|header| header.modified_at);
     headers
 }
 
@@ -71,23 +84,26 @@ fn is_safe_id(id: &str) -> bool {
     !id.is_empty() && !id.starts_with('-') && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }
 
-/// Reads a transcript without an incomplete last line, which the program may be writing just now.
+/// Reads a transcript. A last line that has no newline and is not valid JSON is left out, because the coding agent might still be
+/// writing it.
 fn read_complete_lines(path: &Path) -> Result<Vec<u8>> {
     let mut bytes = fs::read(path).map_err(files::io_error("read", path))?;
-    let end = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-    match serde_json::from_slice::<serde::de::IgnoredAny>(&bytes[end..]) {
+    let last_line_start = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+    match serde_json::from_slice::<serde::de::IgnoredAny>(&bytes[last_line_start..]) {
         Ok(_) => bytes.push(b'\n'),
-        Err(_) => bytes.truncate(end),
+        Err(_) => bytes.truncate(last_line_start),
     }
     Ok(bytes)
 }
 
-fn canonical(path: &Path) -> PathBuf {
+fn canonical_or_unchanged(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-/// On a laptop the transcript folder may be a symlink; a trailing slash follows it.
+/// Lists the transcripts in `home`, as paths relative to `home`.
 fn local_transcripts(kind: Kind, home: &Path) -> Vec<String> {
+    // Users sometimes make the transcript folder a symlink. The trailing slash makes the listing follow that symlink. It also
+    // leaves a double slash in each path, which is removed below.
     let root = format!("{}/", kind.adapter().properties().transcripts.unwrap_or_default());
     files::list_recursively(home, &root)
         .iter()
@@ -100,66 +116,73 @@ impl Conversation {
     /// Finds a local conversation. `query` is an id, a prefix of an id, or the path of a transcript. Without a query, this finds
     /// the newest conversation in `cwd`.
     pub fn find(query: Option<&str>, env: Env, cwd: &Path) -> Result<Conversation> {
-        let cwd = canonical(cwd);
-        let homes =
-            KINDS.into_iter().filter_map(|kind| Some((kind, kind.adapter().properties().default_home(env)?)));
-        let all: Vec<_> = homes
+        let cwd = canonical_or_unchanged(cwd);
+        let homes = SUPPORTED_KINDS
+            .into_iter()
+            .filter_map(|kind| Some((kind, kind.adapter().properties().default_home(env)?)));
+        let headers: Vec<_> = homes
             .flat_map(|(kind, home)| read_headers(kind, &home, &local_transcripts(kind, &home)))
             .collect();
-        if let Some(path) = query.map(|query| canonical(&cwd.join(query))).filter(|path| path.is_file()) {
-            let known = all
-                .iter()
-                .find(|header| header.parent.is_none() && canonical(&header.home.join(&header.file)) == path);
-            return known.map_or_else(
+        if let Some(path) =
+            query.map(|query| canonical_or_unchanged(&cwd.join(query))).filter(|path| path.is_file())
+        {
+            let header_of_path = headers.iter().find(|header| {
+                header.parent.is_none() && canonical_or_unchanged(&header.home.join(&header.file)) == path
+            });
+            return header_of_path.map_or_else(
                 || Conversation::from_file(&path),
-                |header| Conversation::with_sub_agents(header, &all),
+                |header| Conversation::with_sub_agents(header, &headers),
             );
         }
         let is_match = |header: &&TranscriptHeader| match query {
             Some(query) => header.id.starts_with(query),
-            // A conversation that was installed from the cluster names another working directory, but Claude Code's folder for
-            // `cwd` holds it.
+            // A transcript that was installed from the cluster records the working directory that it had there. Claude Code has
+            // one transcript folder for each working directory, so a transcript also matches if it is in the folder for `cwd`.
+            // `transcript_path_for` returns the path that a transcript would have if the coding agent ran in `cwd`.
             None => {
                 Path::new(&header.cwd) == cwd
                     || (header.kind == Kind::Claude
-                        && header.kind.adapter().local_path(&header.file, &cwd) == header.file)
+                        && header.kind.adapter().transcript_path_for(&header.file, &cwd) == header.file)
             }
         };
-        let found: Vec<_> = all.iter().filter(|header| header.parent.is_none()).filter(is_match).collect();
-        let ids: BTreeSet<_> = found.iter().map(|header| header.id.as_str()).collect();
+        let matching: Vec<_> =
+            headers.iter().filter(|header| header.parent.is_none()).filter(is_match).collect();
+        let ids: BTreeSet<_> = matching.iter().map(|header| header.id.as_str()).collect();
         if let Some(query) = query.filter(|_| ids.len() > 1) {
             let examples = ids.iter().take(5).copied().collect::<Vec<_>>().join(", ");
             return Err(Error::Invalid(format!(
-                "{} conversations begin with {query:?}, such as {examples}. Give more of the id",
+                "{} conversations have an id that begins with {query:?}, such as {examples}. Give more of the id",
                 ids.len()
             )));
         }
-        let header = found.into_iter().max_by_key(|header| header.changed).ok_or_else(|| {
+        let header = matching.into_iter().max_by_key(|header| header.modified_at).ok_or_else(|| {
             let description = query.map_or_else(|| format!("in {}", cwd.display()), |query| format!("{query:?}"));
-            Error::NotFound(format!("neither Claude Code nor Codex has a conversation {description}. Name one by its id or its .jsonl file"))
+            Error::NotFound(format!("neither Claude Code nor Codex has a conversation {description}. Give a conversation's id or the path of its .jsonl file"))
         })?;
-        Conversation::with_sub_agents(header, &all)
+        Conversation::with_sub_agents(header, &headers)
     }
 
     /// Reads the transcripts of a conversation and of all its sub-agents.
-    fn with_sub_agents(header: &TranscriptHeader, all: &[TranscriptHeader]) -> Result<Conversation> {
-        let mut family = BTreeSet::from([header.id.as_str()]);
+    fn with_sub_agents(header: &TranscriptHeader, headers: &[TranscriptHeader]) -> Result<Conversation> {
+        let mut related_ids = BTreeSet::from([header.id.as_str()]);
         let mut to_visit = vec![&header.id];
         while let Some(id) = to_visit.pop() {
             to_visit.extend(
-                all.iter()
-                    .filter(|it| it.parent.as_ref() == Some(id) && family.insert(&it.id))
-                    .map(|it| &it.id),
+                headers
+                    .iter()
+                    .filter(|child| child.parent.as_ref() == Some(id) && related_ids.insert(&child.id))
+                    .map(|child| &child.id),
             );
         }
-        let mut names = local_transcripts(header.kind, &header.home);
-        names.retain(|file| {
-            family.contains(header.kind.adapter().thread_of(file))
+        let mut related_files = local_transcripts(header.kind, &header.home);
+        // `conversation_key` is the conversation id in a file's path. The main transcript is left out here, and put first below.
+        related_files.retain(|file| {
+            related_ids.contains(header.kind.adapter().conversation_key(file))
                 && files::base_name(file) != files::base_name(&header.file)
         });
         let files = [header.file.clone()]
             .into_iter()
-            .chain(names)
+            .chain(related_files)
             .map(|file| read_complete_lines(&header.home.join(&file)).map(|bytes| (file, bytes)));
         Ok(Conversation {
             kind: header.kind,
@@ -168,43 +191,47 @@ impl Conversation {
         })
     }
 
-    /// Reads a transcript that lies outside the programs' homes and may have any name.
+    /// Reads a transcript that is outside the coding agents' homes. The file can have any name.
     fn from_file(path: &Path) -> Result<Conversation> {
         let folder = path.parent().unwrap_or(path);
         let name = [path.file_name().unwrap_or_default().to_string_lossy().into_owned()];
-        let header = KINDS
+        let header = SUPPORTED_KINDS
             .into_iter()
             .flat_map(|kind| read_headers(kind, folder, &name))
             .find(|header| is_safe_id(&header.id) && header.parent.is_none());
         let TranscriptHeader { kind, id, .. } = header.ok_or_else(|| {
-            let next = "Their transcripts are below ~/.claude/projects and ~/.codex/sessions";
+            let hint =
+                "These coding agents keep their transcripts under ~/.claude/projects and ~/.codex/sessions";
             Error::Invalid(format!(
-                "{} holds no conversation of Claude Code or Codex. {next}",
+                "{} holds no conversation of Claude Code or Codex. {hint}",
                 path.display()
             ))
         })?;
+        // Make up a path of the form that the coding agent uses in its home. The folder `imported` and the date are placeholders.
         let file = match kind {
             Kind::Claude => format!("projects/imported/{id}.jsonl"),
             _ => format!("sessions/2000/01/01/rollout-2000-01-01T00-00-00-{id}.jsonl"),
         };
-        let mut found = vec![(file, read_complete_lines(path)?)];
+        let mut transcripts = vec![(file, read_complete_lines(path)?)];
+        // Claude Code keeps the transcripts of sub-agents in a folder that is named after the conversation's id.
         for related_file in files::list_recursively(folder, &id) {
             let file = format!("projects/imported/{related_file}");
             if kind.is_transcript(&file) {
-                found.push((file, read_complete_lines(&folder.join(related_file))?));
+                transcripts.push((file, read_complete_lines(&folder.join(related_file))?));
             }
         }
-        Ok(Conversation { kind, own_id: id, files: found })
+        Ok(Conversation { kind, own_id: id, files: transcripts })
     }
 
-    /// Installs the conversation in the program's home on the user's machine, and returns the shell command that resumes it. A
-    /// local transcript that has diverged is kept under another name, which a comment after the command gives.
+    /// Installs the conversation in the coding agent's home on the user's machine, and returns the shell command that resumes the
+    /// conversation. If a local transcript has diverged from the new one, the local file is renamed, and the returned command
+    /// ends with a shell comment that gives the new name.
     pub fn install(&self, env: Env, cwd: &Path) -> Result<String> {
-        let (adapter, cwd) = (self.kind.adapter(), canonical(cwd));
+        let (adapter, cwd) = (self.kind.adapter(), canonical_or_unchanged(cwd));
         let invalid = |text: &str| Error::Invalid(format!("the conversation cannot be installed: {text}"));
-        if !KINDS.contains(&self.kind) {
+        if !SUPPORTED_KINDS.contains(&self.kind) {
             return Err(invalid(
-                "only Claude Code and Codex can resume one. `stratavore sessions show --transcript` prints it",
+                "only Claude Code and Codex can resume a conversation locally. To print the conversation, run `stratavore sessions show --transcript`",
             ));
         }
         let home = adapter
@@ -220,42 +247,57 @@ impl Conversation {
                 self.own_id
             )));
         }
-        // Given two files with one id the program might resume either, so a local one is replaced in place.
-        let key = |file: &str| match self.kind {
-            Kind::Claude => adapter.local_path(file, &cwd),
-            _ => adapter.thread_of(file).to_owned(),
+        // If two files had the same conversation id, the coding agent might resume either of them. A transcript that already
+        // exists locally is therefore written to its existing path. `transcript_key` is equal for two files of the same
+        // transcript.
+        let transcript_key = |file: &str| match self.kind {
+            Kind::Claude => adapter.transcript_path_for(file, &cwd),
+            _ => adapter.conversation_key(file).to_owned(),
         };
-        let local: BTreeMap<_, _> =
-            local_transcripts(self.kind, &home).into_iter().map(|file| (key(&file), file)).collect();
+        let existing_paths: BTreeMap<_, _> = local_transcripts(self.kind, &home)
+            .into_iter()
+            .map(|file| (transcript_key(&file), file))
+            .collect();
         let (mut comments, mut written) = (String::new(), Vec::new());
         for (file, bytes) in &self.files {
-            let file = local.get(&key(file)).cloned().unwrap_or_else(|| adapter.local_path(file, &cwd));
-            if let Some(kept) = replace(&home, &file, bytes)? {
-                comments += &format!(" # the local conversation went another way and is kept as {kept:?}");
+            let file = existing_paths
+                .get(&transcript_key(file))
+                .cloned()
+                .unwrap_or_else(|| adapter.transcript_path_for(file, &cwd));
+            if let Some(backup) = write_transcript(&home, &file, bytes)? {
+                comments += &format!(" # the local conversation has diverged and is kept as {backup:?}");
             }
             written.push(file);
         }
-        let own =
+        let main_header =
             read_headers(self.kind, &home, &written).into_iter().find(|header| header.id == self.own_id);
-        Ok(adapter.local_resume(&self.own_id, own.and_then(|header| header.provider), &home, &files::read)
-            + &comments)
+        Ok(adapter.local_resume_command(
+            &self.own_id,
+            main_header.and_then(|header| header.provider),
+            &home,
+            &files::read_limited,
+        ) + &comments)
     }
 }
 
-/// Writes a transcript unless the existing file already contains it. If the existing file has lines that would be lost, it is
-/// renamed first, and its new path is returned.
-fn replace(home: &Path, file: &str, bytes: &[u8]) -> Result<Option<PathBuf>> {
+/// Writes `bytes` to the transcript `file`, unless the existing file already begins with those bytes. If the existing file has
+/// lines that would be lost, it is first renamed as a backup, and the backup's path is returned.
+fn write_transcript(home: &Path, file: &str, bytes: &[u8]) -> Result<Option<PathBuf>> {
     let path = home.join(file);
     let old =
         if path.exists() { fs::read(&path).map_err(files::io_error("read", &path))? } else { Vec::new() };
     if old.starts_with(bytes) {
         return Ok(None);
     }
-    let mut names = (1..u32::MAX).map(|number| home.join(format!("{file}.local-{number}")));
-    let kept =
-        if bytes.starts_with(&old) { None } else { names.find(|name| name.symlink_metadata().is_err()) };
-    if let Some(kept) = &kept {
-        fs::rename(&path, kept).map_err(files::io_error("rename", &path))?;
+    let mut backup_paths = (1..u32::MAX).map(|number| home.join(format!("{file}.local-{number}")));
+    let backup = if bytes.starts_with(&old) {
+        None
+    } else {
+        backup_paths.find(|candidate| candidate.symlink_metadata().is_err())
+    };
+    if let Some(backup) = &backup {
+        fs::rename(&path, backup).map_err(files::io_error("rename", &path))?;
     }
-    files::write(path.parent().unwrap_or(home), files::base_name(file), bytes, 0o600).map(|()| kept)
+    files::write_atomically(path.parent().unwrap_or(home), files::base_name(file), bytes, 0o600)
+        .map(|()| backup)
 }

@@ -1,36 +1,38 @@
-//! The protocol between Stratavore and an agent program that runs as a task or chat, that is, without its own screen.
+//! The protocol between Stratavore and a coding agent (such as Claude Code) that runs without its terminal user interface, and
+//! exchanges lines of JSON instead.
 //!
-//! Each program's protocol is a [`Dialogue`]: a state machine that takes the program's JSON lines and returns [`Effect`]s. The
-//! module `drive` runs the program and executes the effects. A turn is one message from the user and all the work that follows from
-//! it.
+//! Each coding agent's protocol is a [`Dialogue`]: a state machine that takes the JSON lines that the coding agent prints, and
+//! returns [`Effect`]s. The module `drive` runs the coding agent and executes the effects. A *turn* is one message from the user
+//! and all the work that follows from it.
 
 use serde_json::{Value, json};
 
-use crate::readable::{self, LenientJson};
+use crate::transcript_text::{self, LenientJson};
 use crate::{Activity, TranscriptEntry, questions};
 
 pub(crate) trait Dialogue {
-    /// Called once, when the program has started.
+    /// Called once, when the coding agent has started.
     fn begin(&mut self) -> Vec<Effect>;
 
-    /// Called for each JSON line that the program prints.
+    /// Called for each JSON line that the coding agent prints.
     fn on_output(&mut self, line: &Value) -> Vec<Effect>;
 
     /// Begins a turn with the user's message. Called only after [`Effect::Ready`].
     fn send_message(&mut self, message: &str) -> Vec<Effect>;
 
-    /// Replies to the [`Question`] that the line `request` asked. `answers` has one entry for each part of the question, or is
-    /// empty if nobody can answer.
+    /// Replies to a [`Question`]. `request` is the JSON line that asked it. `answers` has one entry for each part of the
+    /// question, or is empty if nobody can answer.
     fn answer(&mut self, _request: &Value, _answers: &[String]) -> Vec<Effect> {
         Vec::new()
     }
 
-    /// Asks the program to end the running turn. [`Effect::Ready`] follows as usual.
+    /// Asks the coding agent to end the running turn. [`Effect::Ready`] follows as usual.
     fn interrupt(&mut self) -> Vec<Effect> {
         Vec::new()
     }
 
-    /// Whether a denial can carry the user's reason to the model. If not, the reason is sent as the next message.
+    /// Whether the coding agent accepts a reason when the user denies it a permission. If not, the user's reason is sent as the
+    /// next message.
     fn accepts_denial_reason(&self) -> bool {
         false
     }
@@ -40,7 +42,7 @@ pub(crate) trait Dialogue {
         Vec::new()
     }
 
-    /// Whether the program exits after one message, so that it must be started again for the next.
+    /// Whether the coding agent exits after one message, so that it must be started again for the next.
     fn takes_one_message(&self) -> bool {
         false
     }
@@ -48,22 +50,24 @@ pub(crate) trait Dialogue {
 
 #[derive(Debug)]
 pub(crate) enum Effect {
-    /// Write this line to the program's stdin.
+    /// Write this line to the coding agent's stdin.
     Send(String),
     /// Print this entry for the user.
     Show(TranscriptEntry),
-    /// Append a line to the named transcript file. This is for programs that write no transcript themselves.
-    Record(&'static str, Value),
-    /// The program has reported its id for the conversation.
+    /// Append a JSON line to the transcript file with the given name. This is for coding agents that write no transcript
+    /// themselves.
+    AppendToTranscript(&'static str, Value),
+    /// The coding agent has reported its id for the conversation.
     SetConversationId(String),
-    /// The program is within a turn. The activity is `Working` or `Throttled`.
+    /// The coding agent is in the middle of a turn. The activity is `Working`, or `Throttled` by the model provider's rate limit.
     Busy(Activity),
+    /// Ask the user this question.
     Ask(Question),
-    /// The question with this id needs no answer any more.
+    /// Withdraw the question with this id, because it no longer needs an answer.
     Withdraw(Value),
-    /// Ready for the next message; carries the error that ended the last turn.
+    /// The coding agent is ready for the next message. If the last turn failed, this holds the error.
     Ready(Option<String>),
-    /// The program cannot continue, for this reason.
+    /// The coding agent cannot continue, for this reason.
     Abort(String),
 }
 
@@ -72,20 +76,22 @@ impl Effect {
         Effect::Send(line.to_string())
     }
 
+    /// Shows the user a notice that is not part of the conversation.
     pub(crate) fn note(text: &str) -> Effect {
         Effect::Show(TranscriptEntry::note(text))
     }
 
-    /// Sends a JSON-RPC request. Two calls of one method are never pending at the same time, so the method's name serves as the id.
-    pub(crate) fn call(method: &str, params: &Value) -> Effect {
+    /// Sends a JSON-RPC request. Two requests with the same method are never pending at once, so the method's name serves as the
+    /// id.
+    pub(crate) fn rpc_request(method: &str, params: &Value) -> Effect {
         Effect::send(&json!({"jsonrpc": "2.0", "id": method, "method": method, "params": params}))
     }
 
-    pub(crate) fn reply(request: &Value, result: &Value) -> Effect {
+    pub(crate) fn rpc_reply(request: &Value, result: &Value) -> Effect {
         Effect::send(&json!({"jsonrpc": "2.0", "id": request["id"], "result": result}))
     }
 
-    /// Replies with an error to a request that is not supported. Without a reply the program would wait for ever.
+    /// Replies with an error to a request that is not supported. Without a reply the coding agent would wait for ever.
     pub(crate) fn unknown_method(request: &Value) -> Effect {
         let error = json!({"code": -32601, "message": "Method not found"});
         Effect::send(&json!({"jsonrpc": "2.0", "id": request["id"], "error": error}))
@@ -95,68 +101,78 @@ impl Effect {
 #[derive(Debug)]
 pub(crate) struct Question {
     pub(crate) id: Value,
-    /// The line that asked.
+    /// The JSON line in which the coding agent asked the question.
     pub(crate) request: Value,
-    /// A program may ask several things at once. The user answers each part with one line.
+    /// A coding agent can ask several things at once. The user answers each part with one line.
     pub(crate) parts: Vec<Part>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Part {
-    /// A one-line summary for the session's status.
+    /// A one-line summary that says what the coding agent is waiting for. It is shown in the session's status.
     pub(crate) summary: String,
-    /// The text that the chat prints. It is not truncated, because users must see everything that they allow.
+    /// The text that is printed for the user. It is not truncated, because users must see the whole action before they allow it.
     pub(crate) display_text: String,
     /// The same question for the inbox, the cluster's list of everything that waits for a person.
     pub(crate) for_inbox: questions::Question,
 }
 
 impl Part {
-    pub(crate) fn permission(call: &str, for_inbox: questions::Question) -> Part {
-        let display_text =
-            format!("? Allow {}\n  Type yes, always or no.", readable::sanitize(call, usize::MAX));
-        Part { summary: readable::one_line(&format!("permission for {call}")), display_text, for_inbox }
+    /// Builds a part that asks for permission to use a tool. `tool_call` describes the tool and its arguments.
+    pub(crate) fn permission(tool_call: &str, for_inbox: questions::Question) -> Part {
+        let display_text = format!(
+            "? Allow {}\n  Type yes, always or no.",
+            transcript_text::sanitize(tool_call, usize::MAX)
+        );
+        Part {
+            summary: transcript_text::one_line(&format!("permission for {tool_call}")),
+            display_text,
+            for_inbox,
+        }
     }
 
     /// Builds a multiple-choice part from JSON of the form `{question, options: [{label}]}`.
     pub(crate) fn choice(question: &Value) -> Part {
         let text = question["question"].text();
-        let for_inbox = questions::Question::options(question);
-        let listed: String =
+        let for_inbox = questions::Question::multiple_choice(question);
+        let numbered_choices: String =
             (1..).zip(&for_inbox.choices).map(|(number, label)| format!("  {number}. {label}\n")).collect();
-        let display_text =
-            readable::sanitize(&format!("? {text}\n{listed}  Type a number or your own answer."), usize::MAX);
-        Part { summary: readable::one_line(&format!("an answer to: {text}")), display_text, for_inbox }
+        let display_text = transcript_text::sanitize(
+            &format!("? {text}\n{numbered_choices}  Type a number or your own answer."),
+            usize::MAX,
+        );
+        Part { summary: transcript_text::one_line(&format!("an answer to: {text}")), display_text, for_inbox }
     }
 
     /// If the typed line is a comma-separated list of option numbers, returns the labels of these options. Otherwise returns the
     /// line.
-    pub(crate) fn resolve(&self, typed: &str) -> String {
-        let options = if self.for_inbox.has_options() { self.for_inbox.choices.as_slice() } else { &[] };
-        let option =
+    pub(crate) fn expand_option_numbers(&self, typed: &str) -> String {
+        let options =
+            if self.for_inbox.is_multiple_choice() { self.for_inbox.choices.as_slice() } else { &[] };
+        let label_of =
             |number: &str| options.get(number.trim().parse::<usize>().ok()?.checked_sub(1)?).cloned();
         typed
             .split(',')
-            .map(option)
+            .map(label_of)
             .collect::<Option<Vec<_>>>()
-            .map_or_else(|| typed.to_owned(), |all| all.join(", "))
+            .map_or_else(|| typed.to_owned(), |labels| labels.join(", "))
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum PermissionAnswer {
-    Once,
-    Always,
-    No,
+    AllowOnce,
+    AllowAlways,
+    Deny,
 }
 
 impl PermissionAnswer {
-    /// Only a clear yes allows.
-    pub(crate) fn of(answers: &[String]) -> PermissionAnswer {
+    /// Parses what the user typed. Anything that is not recognised counts as a denial.
+    pub(crate) fn parse(answers: &[String]) -> PermissionAnswer {
         match answers.concat().trim().to_lowercase().as_str() {
-            "y" | "yes" | "allow" => PermissionAnswer::Once,
-            "always" => PermissionAnswer::Always,
-            _ => PermissionAnswer::No,
+            "y" | "yes" | "allow" => PermissionAnswer::AllowOnce,
+            "always" => PermissionAnswer::AllowAlways,
+            _ => PermissionAnswer::Deny,
         }
     }
 }

@@ -1,13 +1,17 @@
-//! Everything that Stratavore knows about agent programs: how each is started and resumed, where it keeps its conversation, and how
-//! to find out what it is doing. See docs/agents.md.
+//! Everything that Stratavore knows about coding agents, such as Claude Code: how each is started and resumed, where it keeps its
+//! conversation, and how to find out what it is doing. See docs/agents.md. In this crate, "the program" is the coding agent's
+//! executable or process.
 //!
-//! Each program has one implementation of the trait `adapter::Adapter`. The module `run` starts the program, and `drive` talks to
-//! it if it runs without its own screen. Each session gives its program a private home: a directory for settings and transcripts,
-//! which the functions here call `dir`.
+//! The trait `adapter::Adapter` has one implementation for each [`Kind`] of program. The module `run` starts the program. If the
+//! program does not show its own terminal interface, the module `drive` passes messages between it and the user.
+//!
+//! A *session* is one conversation of a coding agent, with its files. Each session gives the program a *private home*: a
+//! directory for settings and transcripts. The functions here take that directory as the parameter `home_dir`.
 
 mod acp;
 mod adapter;
 mod arguments;
+mod chat_command;
 mod claude;
 mod codex;
 mod command;
@@ -17,31 +21,30 @@ mod drive;
 mod files;
 mod git;
 mod home;
-mod order;
 pub mod questions;
-mod readable;
 mod reader;
 mod run;
 mod status;
+mod transcript_text;
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub use chat_command::ChatCommand;
 pub use conversation::Conversation;
 pub use drive::terminal::accept_long_lines;
 pub use home::{Home, HomeFile};
-pub use order::ChatCommand;
-pub use readable::TranscriptEntry;
 pub use reader::{Reader, Summary};
 pub use run::{Start, has_own_route, run};
 pub use status::{Activity, Status, remove_run_state};
+pub use transcript_text::TranscriptEntry;
 
-/// The agent programs that each host searches for on its `PATH`.
-pub const PROGRAMS: &[&str] = &["claude", "codex", "opencode", "copilot", "gemini"];
+/// The coding agents that each host searches for on its `PATH`.
+pub const KNOWN_PROGRAMS: &[&str] = &["claude", "codex", "opencode", "copilot", "gemini"];
 
 /// The folder in the private home where the program keeps its memory files (notes that last across conversations).
-pub const MEMORY: &str = "memory";
+pub const MEMORY_FOLDER: &str = "memory";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -52,7 +55,7 @@ pub type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub enum Error {
     #[error("cannot {doing} {}: {why}. Check the path, its permissions and the free space on its disk", path.display())]
     File { doing: &'static str, path: PathBuf, why: std::io::Error },
-    #[error("cannot run {program}: {why}. {}", next_step(program))]
+    #[error("cannot run {program}: {why}. {}", install_advice(program))]
     Program { program: String, why: std::io::Error },
     #[error("{0}")]
     NotFound(String),
@@ -60,14 +63,14 @@ pub enum Error {
     Invalid(String),
 }
 
-fn next_step(program: &str) -> String {
+fn install_advice(program: &str) -> String {
     match how_to_install(program) {
         Some(command) => format!("Install it on this host with `{command}`"),
         None => "Check that it is installed on this host and in PATH".to_owned(),
     }
 }
 
-/// The shell command that installs one of [`PROGRAMS`].
+/// The shell command that installs one of [`KNOWN_PROGRAMS`].
 pub fn how_to_install(program: &str) -> Option<&'static str> {
     Some(match files::base_name(program) {
         "claude" => "npm install -g @anthropic-ai/claude-code",
@@ -79,7 +82,8 @@ pub fn how_to_install(program: &str) -> Option<&'static str> {
     })
 }
 
-/// Which adapter runs a command. `Acp` is for agents that speak the Agent Client Protocol, and `Command` for any other command.
+/// The kind of program, which selects the adapter. `Acp` is any coding agent that speaks the Agent Client Protocol. `Command` is
+/// any other command, such as a shell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -94,7 +98,7 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// The program shows its own screen.
+    /// The program shows its own terminal interface.
     #[default]
     Terminal,
     /// Stratavore prints the conversation as lines of text, and the program ends when its work is done.
@@ -103,8 +107,9 @@ pub enum Mode {
     Chat,
 }
 
-/// Chooses the adapter for a command line.
-pub fn recognise(command: &[String]) -> Kind {
+/// Chooses the adapter for a command line. The result is [`Kind::Command`] if no adapter recognises the program, or if Stratavore
+/// cannot manage the command line as a session, as with `claude --version`.
+pub fn recognise_kind(command: &[String]) -> Kind {
     let is_match = |kind: &Kind| kind.adapter().recognises(command) && kind.adapter().can_manage(command);
     Kind::ALL.into_iter().find(is_match).unwrap_or_default()
 }
@@ -117,7 +122,7 @@ impl Kind {
             Kind::Claude => &claude::Claude,
             Kind::Codex => &codex::Codex,
             Kind::Acp => &acp::Acp,
-            Kind::Command => &command::Plain,
+            Kind::Command => &command::PlainCommand,
         }
     }
 
@@ -129,54 +134,58 @@ impl Kind {
         Kind::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// `chat` is true if the user asked for a chat, and `tty` if the runner may have a terminal.
-    pub fn mode(self, command: &[String], chat: bool, tty: bool) -> Mode {
-        self.adapter().mode(command, chat, tty)
+    /// Chooses the mode for a command line. `wants_chat` is true if the user asked for a chat, and `has_tty` if a terminal is
+    /// available.
+    pub fn mode(self, command: &[String], wants_chat: bool, has_tty: bool) -> Mode {
+        self.adapter().mode(command, wants_chat, has_tty)
     }
 
-    /// Empty for [`Kind::Command`].
+    /// The command line that starts the program if the user gives none. It is empty for [`Kind::Command`].
     pub fn default_command(self) -> Vec<String> {
         self.adapter().properties().command.iter().map(ToString::to_string).collect()
     }
 
-    /// The program's files that belong in a checkpoint (a stored snapshot of the session's files), relative to `dir` and sorted.
-    /// Transcripts and memory files are stored separately.
-    pub fn agent_files(self, dir: &Path) -> Vec<PathBuf> {
-        let found = self
+    /// The program's files that belong in a checkpoint (a stored snapshot of the session's files), relative to `home_dir` and
+    /// sorted. Transcripts and memory files are stored separately.
+    pub fn files_to_checkpoint(self, home_dir: &Path) -> Vec<PathBuf> {
+        let paths = self
             .adapter()
             .properties()
             .checkpointed
             .iter()
-            .flat_map(|root| files::list_recursively(dir, root));
-        found
-            .filter(|path| !self.is_transcript(path) && !claude::is_memory(path))
+            .flat_map(|root| files::list_recursively(home_dir, root));
+        paths
+            .filter(|path| !self.is_transcript(path) && !claude::is_memory_file(path))
             .map(PathBuf::from)
             .collect()
     }
 
-    /// The program's transcript files, relative to `dir` and sorted. The program only appends lines to them.
-    pub fn transcripts(self, dir: &Path) -> Vec<String> {
-        let found = self
+    /// The program's transcript files, relative to `home_dir` and sorted. The program only appends lines to them.
+    pub fn transcripts(self, home_dir: &Path) -> Vec<String> {
+        let paths = self
             .adapter()
             .properties()
             .transcripts
             .into_iter()
-            .flat_map(|root| files::list_recursively(dir, root));
-        found.filter(|path| self.is_transcript(path)).collect()
+            .flat_map(|root| files::list_recursively(home_dir, root));
+        paths.filter(|path| self.is_transcript(path)).collect()
     }
 
-    /// Whether [`Kind::transcripts`] could return this path. Such a path cannot lead out of the private home.
+    /// Whether `path`, relative to the private home, names a transcript file. It is false for a path that leads out of the
+    /// private home.
     pub fn is_transcript(self, path: &str) -> bool {
         path.split('/').next() == self.adapter().properties().transcripts
             && path.ends_with(".jsonl")
-            && files::is_safe(path)
-            && !claude::is_memory(path)
+            && files::is_safe_relative_path(path)
+            && !claude::is_memory_file(path)
     }
 
     /// What the program is doing, according to the files in its private home.
-    pub fn status(self, dir: &Path) -> Status {
-        let status = self.adapter().status(dir, status::load(dir));
-        match questions::hidden_question_summary(dir) {
+    pub fn status(self, home_dir: &Path) -> Status {
+        let status = self.adapter().status(home_dir, status::load(home_dir));
+        // A *hidden question* is a question for the user that Stratavore shows, but the program's own screen does not. The
+        // program does not report that it is waiting for the answer, so look for such a question here.
+        match questions::hidden_question_summary(home_dir) {
             Some(what) => Status { activity: Activity::Waiting { what }, ..status },
             None => status,
         }

@@ -1,5 +1,10 @@
-//! Starts the agent program of a session, from inside the session's runner. It inspects the host, asks the program's adapter for
-//! the arguments and files, and runs the program.
+//! Starts the coding agent of a session (Claude Code, Codex, ...), which this file calls "the program". This code runs in the
+//! process that the cluster has started for the session. It inspects the host, gets the arguments and files from the *adapter*
+//! (the code that is specific to one coding agent), and runs the program.
+//!
+//! A session has one of three modes. In terminal mode, the program shows its own screen. In a *task* or a *chat*, this process
+//! exchanges messages with the program and prints them as text. A task ends when its work is done, and a chat waits for the next
+//! message.
 
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::process::CommandExt;
@@ -11,21 +16,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::adapter::{Host, Launch};
 use crate::drive::{UserInput, drive, terminal};
-use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, readable, status};
+use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, status, transcript_text};
 
-/// The time limit of [`output`]. It is long because the host may be very busy.
-const TIMEOUT: Duration = Duration::from_secs(120);
+/// The time limit of [`capture_stdout`]. It is long because the host might be very busy.
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Everything that is needed to start the program of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Start {
+    /// Which coding agent the program is. `Kind::Command` stands for a *plain command*, whose conversation is not managed.
     pub kind: Kind,
     pub mode: Mode,
     /// The command line as the user gave it.
     pub command: Vec<String>,
     /// The session's id, a UUID.
     pub session: String,
-    /// The program's id of the conversation to resume. Defaults to the newest in `dir`, if there is any.
+    /// The id of the conversation to resume, as the program assigned it. By default, the newest conversation in `dir` is resumed,
+    /// if there is one.
     pub own_id: Option<String>,
     /// The session's name.
     pub name: String,
@@ -35,52 +42,59 @@ pub struct Start {
     pub dir: PathBuf,
     /// The session's work tree.
     pub tree: PathBuf,
-    /// The first message of this run.
+    /// The first message to send to the program after this start.
     pub message: Option<String>,
-    /// Begin a new conversation with the id `session`, instead of resuming one of those in `dir`.
+    /// Whether to begin a new conversation, with `session` as its id, instead of resuming a conversation in `dir`.
     #[serde(rename = "anew")]
     pub new_conversation: bool,
     /// The names of the environment variables whose values are hidden in the output of a task or chat.
     pub secrets: Vec<String>,
-    /// The executable that the agent program runs as a hook to ask a question (see [`crate::questions::HOOK`]). Only if it is set
-    /// do questions go to the cluster's inbox.
+    /// The executable that the program runs as a hook to ask the user a question (see [`crate::questions::HOOK_SUBCOMMAND`]). If
+    /// this is `None`, questions do not appear in `stratavore inbox`.
     #[serde(skip)]
     pub hook: Option<PathBuf>,
 }
 
-/// Runs the program until it ends. Call this in a process of its own: unless the program is a task or chat, it replaces that
-/// process.
+/// Runs the program until it ends. Call this in a dedicated process: except in a task or chat, the program replaces the calling
+/// process (`exec`).
+///
+/// An error is also saved in the *status file*, a file in `start.dir` from which Stratavore learns the program's state.
 pub fn run(start: &Start) -> Result<ExitCode> {
     run_program(start.clone()).map(ExitCode::from).inspect_err(|error| {
-        let activity = Activity::Failed { error: readable::one_line(&error.to_string()) };
+        let activity = Activity::Failed { error: transcript_text::one_line(&error.to_string()) };
         status::save(&start.dir, &Status { activity, ..Status::default() }).ok();
     })
 }
 
-/// Whether the program's settings choose their own endpoint or network route to the model, which Stratavore's model proxy must not
-/// replace. `has_url` is true if the user has named an endpoint in the environment, which takes precedence over the settings.
-pub fn has_own_route(start: &Start, has_url: bool) -> bool {
-    start.kind.adapter().has_own_route(start, &inspect_host(start), has_url)
+/// Whether the program's settings select the model's endpoint or the network route to it. If they do, Stratavore must not
+/// redirect the model requests through its own proxy. `has_endpoint_variable` is true if an environment variable names an
+/// endpoint. That endpoint takes precedence over the one in the settings.
+pub fn has_own_route(start: &Start, has_endpoint_variable: bool) -> bool {
+    start.kind.adapter().has_own_route(start, &inspect_host(start), has_endpoint_variable)
 }
 
-/// Returns the exit code. A program that takes only one message is started again for each further message.
+/// Runs the program and returns its exit code. A program that takes only one message is started again for each further message.
 fn run_program(mut start: Start) -> Result<u8> {
-    let no_command = || Error::Invalid("there is no command to run. Name one after `--`".into());
-    let program = start.command.first().ok_or_else(no_command)?.clone();
+    let no_command_error = || Error::Invalid("there is no command to run. Name one after `--`".into());
+    let program = start.command.first().ok_or_else(no_command_error)?.clone();
     let program_error = |why| Error::Program { program: program.clone(), why };
     let mut host = inspect_host(&start);
     let is_task_or_chat = terminal::is_task_or_chat(&start);
+    // The task's prompt was sent in an earlier run, and there is no new message, so there is nothing to do.
     if start.mode == Mode::Task && host.has_conversation && start.message.is_none() {
         return Ok(0);
     }
     if let Some(reason) = unsupported_reason(&start, &program).map_err(program_error)? {
-        // As a plain command it would do the work of its first prompt once more.
+        // An unsupported program is run as a plain command, with its command line unchanged. That cannot resume a conversation:
+        // it would repeat the work of the first prompt.
         if host.has_conversation {
             return Err(Error::Invalid(format!(
-                "the conversation cannot go on here; try another host: {reason}"
+                "the conversation cannot be resumed on this host (try another), because of a problem with {program}: {reason}"
             )));
         }
-        print_note(&format!("{program} runs as a plain command, whose conversation is not kept: {reason}."));
+        print_note(&format!(
+            "{program} runs as a plain command, so its conversation is not saved. The reason: {reason}."
+        ));
         start.kind = Kind::Command;
     }
     let mut user_input = UserInput::default();
@@ -91,25 +105,28 @@ fn run_program(mut start: Start) -> Result<u8> {
             write_files(&start, &host, &launch)?;
         }
         adapter.prepare(&start, &host, &mut launch)?;
-        launch.notes.iter().for_each(|text| print_note(text));
+        launch.warnings.iter().for_each(|text| print_note(text));
         let mut command = Command::new(&program);
-        command.args(launch.arguments).envs(launch.env).envs(git::environment(&start, host.env));
+        command.args(launch.arguments).envs(launch.env).envs(git::config_env_var(&start, host.env));
         command.envs(adapter.properties().home.map(|(variable, _)| (variable, &start.dir)));
         if launch.no_stdin {
             command.stdin(Stdio::null());
         }
         if is_task_or_chat {
-            // A program that reads the terminal itself expects the kernel's line editing.
+            // Canonical mode is the kernel's line editing. It is on only if the program reads the terminal itself.
             terminal::set_canonical(launch.dialogue.is_none());
         }
+        // `dialogue` is the protocol for exchanging messages with the program. Without one, the program replaces this process.
         let Some(dialogue) = launch.dialogue else { return Err(program_error(command.exec())) };
         let takes_one_message = dialogue.takes_one_message();
+        // `drive` runs the program to its end. Messages that the user has typed but that were not sent stay in `user_input`.
         let code =
             drive(&start, command, dialogue, launch.message, &mut user_input).map_err(program_error)?;
-        start.message = user_input.next(start.mode);
+        start.message = user_input.take_message(start.mode);
         if !takes_one_message || code != 0 || start.message.is_none() {
             return Ok(code);
         }
+        // The next start must resume the conversation that the program has just used.
         (start.own_id, start.new_conversation) = (status::load(&start.dir).own_id, false);
         host = inspect_host(&start);
     }
@@ -122,36 +139,39 @@ fn print_note(text: &str) {
 fn inspect_host(start: &Start) -> Host<'static> {
     let transcripts = start.kind.transcripts(&start.dir);
     let headers = conversation::read_headers(start.kind, &start.dir, &transcripts);
+    // A conversation with a parent belongs to a subagent.
     let main_conversations: Vec<_> =
         headers.iter().filter(|header| header.parent.is_none() && !start.new_conversation).collect();
-    let resume =
+    let to_resume =
         main_conversations.iter().rfind(|header| start.own_id.as_ref().is_none_or(|id| *id == header.id));
+    // The program must not ask the user whether to trust these directories.
     let trusted = [std::env::current_dir(), start.tree.canonicalize()];
     let mut trusted: Vec<_> = trusted.iter().flatten().map(|path| path.display().to_string()).collect();
     trusted.dedup();
     Host {
         env: &|name| std::env::var(name).ok().filter(|value| !value.is_empty()),
-        read: &files::read,
-        trusted,
+        read: &files::read_limited,
+        trusted_dirs: trusted,
         transcripts,
         has_conversation: !main_conversations.is_empty(),
-        resume: resume.map(|header| header.id.clone()),
-        provider: resume.and_then(|header| header.provider.clone()),
+        resume: to_resume.map(|header| header.id.clone()),
+        provider: to_resume.and_then(|header| header.provider.clone()),
     }
 }
 
-/// Writes the program's configuration files, links its login, and resets the status file.
+/// Writes the program's configuration files, links the login file (the credentials for the model provider) into the private home,
+/// and resets the status file.
 fn write_files(start: &Start, host: &Host, launch: &Launch) -> Result<()> {
-    files::make_folder(&start.dir.join(status::FOLDER))?;
+    files::make_folder(&start.dir.join(status::RUN_FOLDER))?;
     for (path, text) in &launch.files {
-        files::write(&start.dir, path, text.as_bytes(), 0o600)?;
+        files::write_atomically(&start.dir, path, text.as_bytes(), 0o600)?;
     }
-    if let Some(name) = start.kind.adapter().properties().login {
-        let link = start.dir.join(name);
+    if let Some(login_file_name) = start.kind.adapter().properties().login {
+        let link = start.dir.join(login_file_name);
         if link.is_symlink() {
             std::fs::remove_file(&link).map_err(files::io_error("remove", &link))?;
         }
-        // If a regular file is there, the user has logged in within this session, and that login stays.
+        // If a regular file exists at `link`, the user has logged in within this session. That file is kept.
         if let Some(login) = launch.login.as_ref().filter(|_| !link.exists()) {
             std::os::unix::fs::symlink(login, &link).map_err(files::io_error("link", &link))?;
         }
@@ -163,7 +183,11 @@ fn write_files(start: &Start, host: &Host, launch: &Launch) -> Result<()> {
     }
     status::save(
         &start.dir,
-        &Status { started_ms: Some(status::now_ms()), pid_space: status::pid_space(), ..Status::default() },
+        &Status {
+            started_ms: Some(status::now_ms()),
+            pid_space: status::pid_namespace_inode(),
+            ..Status::default()
+        },
     )
 }
 
@@ -172,48 +196,51 @@ fn unsupported_reason(start: &Start, program: &str) -> io::Result<Option<String>
     let (adapter, properties) = (start.kind.adapter(), start.kind.adapter().properties());
     if !adapter.can_manage(&start.command) {
         return Ok(Some(
-            "its arguments do not start a new conversation. `stratavore sessions import` imports an old one"
+            "its arguments do not start a new conversation. To continue an existing one, run `stratavore sessions import`"
                 .into(),
         ));
     }
-    let Some((version_name, oldest @ [major, minor, patch])) = properties.version else { return Ok(None) };
+    let Some((product_name, oldest @ [major, minor, patch])) = properties.version else { return Ok(None) };
     let mut command = Command::new(program);
     command.arg("--version").envs(properties.home.map(|(variable, _)| (variable, &start.dir)));
-    let text = output(&mut command)?.unwrap_or_default();
-    let parse = |word: &str| {
+    let text = capture_stdout(&mut command)?.unwrap_or_default();
+    let parse_version = |word: &str| {
         let mut numbers = word.split(['.', '-', '+']).map(|number| number.parse::<u32>().ok());
         Some([numbers.next()??, numbers.next()??, numbers.next()??])
     };
-    let (problem, next) =
-        match text.split_whitespace().find_map(parse).filter(|_| text.contains(version_name)) {
+    let (problem, advice) =
+        match text.split_whitespace().find_map(parse_version).filter(|_| text.contains(product_name)) {
             Some(version) if version < oldest => (
                 "too old",
                 format!("Update it with `{}`", crate::how_to_install(properties.name).unwrap_or_default()),
             ),
-            Some([first, ..]) if first == major => return Ok(None),
-            _ => ("unknown", "Install one of those, or update Stratavore".to_owned()),
+            Some([found_major, ..]) if found_major == major => return Ok(None),
+            _ => ("unknown", "Install a supported version, or update Stratavore".to_owned()),
         };
-    let text = readable::sanitize(&text, 60);
+    let text = transcript_text::sanitize(&text, 60);
     Ok(Some(format!(
-        "its version {text:?} is {problem}; supported: {major}.{minor}.{patch} and later {major}.x. {next}"
+        "its version {text:?} is {problem}; supported: {major}.{minor}.{patch} and later {major}.x. {advice}"
     )))
 }
 
-/// Runs a command and returns the first MiB of its stdout, or `None` if it fails or exceeds [`TIMEOUT`].
-pub(crate) fn output(command: &mut Command) -> io::Result<Option<String>> {
+/// Runs a command and returns the first MiB of its stdout, or `None` if it fails or exceeds [`CAPTURE_TIMEOUT`].
+pub(crate) fn capture_stdout(command: &mut Command) -> io::Result<Option<String>> {
     // The output goes to a file. A pipe would need a concurrent reader, and a child of the command could keep it open.
     #[cfg(target_os = "linux")]
     let mut file = std::fs::File::from(rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC)?);
     #[cfg(not(target_os = "linux"))]
     let mut file = tempfile::tempfile()?;
     let mut child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(Stdio::null()).spawn()?;
-    let began = Instant::now();
-    while child.try_wait()?.is_none() && began.elapsed() < TIMEOUT && file.metadata()?.len() < 1 << 20 {
+    let started_at = Instant::now();
+    while child.try_wait()?.is_none()
+        && started_at.elapsed() < CAPTURE_TIMEOUT
+        && file.metadata()?.len() < 1 << 20
+    {
         std::thread::sleep(Duration::from_millis(5));
     }
     child.kill().ok();
-    let (exit, mut bytes) = (child.wait()?, Vec::new());
+    let (exit_status, mut bytes) = (child.wait()?, Vec::new());
     file.rewind()?;
     file.take(1 << 20).read_to_end(&mut bytes)?;
-    Ok(exit.success().then(|| String::from_utf8_lossy(&bytes).into_owned()))
+    Ok(exit_status.success().then(|| String::from_utf8_lossy(&bytes).into_owned()))
 }

@@ -1,5 +1,5 @@
-//! Runs the `git` program for the rest of this crate, and parses and builds its input and output. Every call overrides settings
-//! and environment so that a repository's configuration cannot start a program or open a connection.
+//! Runs the `git` program for the rest of this crate, builds its input and parses its output. Every call overrides git's
+//! configuration and environment, so that a repository's configuration cannot start a program or open a connection.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -11,9 +11,9 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
-use crate::error::{At, Error, Result};
+use crate::error::{Error, Result, WithPath};
 
-const OVERRIDES: [(&str, &str); 9] = [
+const CONFIG_OVERRIDES: [(&str, &str); 9] = [
     ("core.fsmonitor", "false"),
     ("core.hooksPath", "/dev/null"),
     ("core.untrackedCache", "false"),
@@ -28,20 +28,21 @@ const OVERRIDES: [(&str, &str); 9] = [
 /// A builder for one git command.
 pub(crate) struct Git {
     command: Command,
-    name: String,
+    /// Git's subcommand, for error messages.
+    subcommand: String,
     dir: PathBuf,
     /// How many configuration overrides are in the environment so far.
-    settings: usize,
-    limit: Duration,
+    override_count: usize,
+    timeout: Duration,
     /// An exit code besides 0 that is not a failure.
-    accepted: i32,
+    accepted_exit_code: i32,
 }
 
 impl Git {
-    /// `words` are git's arguments, separated by spaces.
-    pub(crate) fn new(dir: &Path, words: &str) -> Self {
+    /// Prepares to run git in `dir`. `arguments` are separated by spaces.
+    pub(crate) fn new(dir: &Path, arguments: &str) -> Self {
         let mut command = Command::new("git");
-        command.args(words.split(' ')).current_dir(dir).env_clear();
+        command.args(arguments.split(' ')).current_dir(dir).env_clear();
         // Without `HOME`, git fails on a configuration that has a path with `~`.
         command.env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/nonexistent".into()));
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path))).envs([
@@ -58,36 +59,44 @@ impl Git {
             ("GIT_FLUSH", "0"),
         ]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let name = words.split(' ').next().unwrap_or_default().to_owned();
-        let git =
-            Self { command, name, dir: dir.into(), settings: 0, limit: Duration::from_hours(2), accepted: 0 };
-        OVERRIDES.iter().fold(git, |git, (key, value)| git.set(key, value))
+        let subcommand = arguments.split(' ').next().unwrap_or_default().to_owned();
+        let git = Self {
+            command,
+            subcommand,
+            dir: dir.into(),
+            override_count: 0,
+            timeout: Duration::from_hours(2),
+            accepted_exit_code: 0,
+        };
+        CONFIG_OVERRIDES.iter().fold(git, |git, (key, value)| git.with_config(key, value))
     }
 
     /// Lets git read the configuration of the user on this machine: their ignore rules, filters and name.
     pub(crate) fn with_user_config(mut self) -> Self {
-        const KEPT: [&str; 5] = [
+        const KEPT_GIT_VARIABLE_PREFIXES: [&str; 5] = [
             "GIT_CONFIG_GLOBAL",
             "GIT_CONFIG_SYSTEM",
             "GIT_CONFIG_NOSYSTEM",
             "GIT_AUTHOR_",
             "GIT_COMMITTER_",
         ];
-        let theirs = std::env::vars_os().filter(|(name, _)| {
+        let user_variables = std::env::vars_os().filter(|(name, _)| {
             let name = name.to_string_lossy();
-            name != "LC_ALL" && (!name.starts_with("GIT_") || KEPT.iter().any(|kept| name.starts_with(kept)))
+            name != "LC_ALL"
+                && (!name.starts_with("GIT_")
+                    || KEPT_GIT_VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
         });
-        self.command.env_remove("GIT_CONFIG_NOSYSTEM").env_remove("GIT_CONFIG_GLOBAL").envs(theirs);
+        self.command.env_remove("GIT_CONFIG_NOSYSTEM").env_remove("GIT_CONFIG_GLOBAL").envs(user_variables);
         self
     }
 
     /// Overrides one configuration key.
-    pub(crate) fn set(mut self, key: &str, value: impl AsRef<OsStr>) -> Self {
-        let at = self.settings;
-        self.settings += 1;
-        self.env(&format!("GIT_CONFIG_KEY_{at}"), key)
-            .env(&format!("GIT_CONFIG_VALUE_{at}"), value)
-            .env("GIT_CONFIG_COUNT", (at + 1).to_string())
+    pub(crate) fn with_config(mut self, key: &str, value: impl AsRef<OsStr>) -> Self {
+        let index = self.override_count;
+        self.override_count += 1;
+        self.env(&format!("GIT_CONFIG_KEY_{index}"), key)
+            .env(&format!("GIT_CONFIG_VALUE_{index}"), value)
+            .env("GIT_CONFIG_COUNT", (index + 1).to_string())
     }
 
     pub(crate) fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
@@ -101,46 +110,50 @@ impl Git {
     }
 
     /// Treats this exit code as success too.
-    pub(crate) fn accept(self, accepted: i32) -> Self {
-        Self { accepted, ..self }
+    pub(crate) fn accept_exit_code(self, accepted_exit_code: i32) -> Self {
+        Self { accepted_exit_code, ..self }
     }
 
-    /// Shortens the timeout, for read-only calls. They would block forever if a file of the repository were a named pipe.
+    /// Shortens the timeout. This is for read-only calls, which are normally quick. They can still hang: a file that git
+    /// opens in the repository might be a named pipe that nobody writes to.
     pub(crate) fn with_short_timeout(self) -> Self {
-        Self { limit: Duration::from_mins(2), ..self }
+        Self { timeout: Duration::from_mins(2), ..self }
     }
 
-    pub(crate) fn reading(mut self, file: &Path) -> Result<Self> {
-        self.command.stdin(File::open(file).at(file)?);
+    pub(crate) fn stdin_from(mut self, file: &Path) -> Result<Self> {
+        self.command.stdin(File::open(file).with_path(file)?);
         Ok(self)
     }
 
-    pub(crate) fn appending(mut self, file: &Path) -> Result<Self> {
-        self.command.stdout(File::options().create(true).append(true).open(file).at(file)?);
+    pub(crate) fn append_stdout_to(mut self, file: &Path) -> Result<Self> {
+        self.command.stdout(File::options().create(true).append(true).open(file).with_path(file)?);
         Ok(self)
     }
 
+    /// Runs git and returns its stdout.
     pub(crate) fn run(self) -> Result<Vec<u8>> {
-        self.feed(b"")
+        self.run_with_input(b"")
     }
 
-    pub(crate) fn line(self) -> Result<String> {
-        Ok(text(self.run()?.trim_ascii_end()))
+    /// Runs git and returns its stdout as text, without trailing whitespace.
+    pub(crate) fn run_to_string(self) -> Result<String> {
+        Ok(lossy_string(self.run()?.trim_ascii_end()))
     }
 
     /// Runs a query. Returns `None` if git prints nothing; exit code 1 means "not found" here and is not a failure.
-    pub(crate) fn answer(self) -> Result<Option<String>> {
-        Ok(Some(self.accept(1).line()?).filter(|line| !line.is_empty()))
+    pub(crate) fn run_to_optional_string(self) -> Result<Option<String>> {
+        Ok(Some(self.accept_exit_code(1).run_to_string()?).filter(|line| !line.is_empty()))
     }
 
     /// Runs git with `input` on stdin and returns its stdout.
-    pub(crate) fn feed(self, input: &[u8]) -> Result<Vec<u8>> {
-        let (dir, mut all) = (self.dir.clone(), Vec::new());
-        self.stream(input, |output| output.read_to_end(&mut all).at(&dir))?;
-        Ok(all)
+    pub(crate) fn run_with_input(self, input: &[u8]) -> Result<Vec<u8>> {
+        let (dir, mut stdout) = (self.dir.clone(), Vec::new());
+        self.run_streaming(input, |output| output.read_to_end(&mut stdout).with_path(&dir))?;
+        Ok(stdout)
     }
 
-    pub(crate) fn stream<T>(
+    /// Runs git with `input` on stdin, and lets `read` consume its stdout while git runs.
+    pub(crate) fn run_streaming<T>(
         self,
         input: &[u8],
         read: impl FnOnce(&mut dyn BufRead) -> Result<T>,
@@ -148,7 +161,7 @@ impl Git {
         self.with_pipes(|stdin, stdout| {
             thread::scope(|scope| {
                 if let Some(mut stdin) = stdin.filter(|_| !input.is_empty()) {
-                    // If git stops reading, its exit code says why.
+                    // A write error is ignored: if git stops reading, its exit code says why.
                     scope.spawn(move || stdin.write_all(input).ok());
                 }
                 match stdout {
@@ -167,46 +180,48 @@ impl Git {
         let dir = self.dir.clone();
         self.with_pipes(|stdin, stdout| {
             let (stdin, stdout) =
-                stdin.zip(stdout).ok_or_else(|| io::Error::other("no pipe to git")).at(&dir)?;
+                stdin.zip(stdout).ok_or_else(|| io::Error::other("no pipe to git")).with_path(&dir)?;
             let mut stdin = BufWriter::with_capacity(1 << 16, stdin);
-            let result = interact(&mut stdin, &mut BufReader::new(stdout)).at(&dir)?;
-            stdin.flush().at(&dir).map(|()| result)
+            let result = interact(&mut stdin, &mut BufReader::new(stdout)).with_path(&dir)?;
+            stdin.flush().with_path(&dir).map(|()| result)
         })
     }
 
+    /// Starts git, runs `work` on its stdin and stdout, and waits for git to exit. Kills git if the timeout expires first.
     fn with_pipes<T>(
         mut self,
         work: impl FnOnce(Option<ChildStdin>, Option<ChildStdout>) -> Result<T>,
     ) -> Result<T> {
         let mut child = match self.command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.dir.is_dir() => Err(Error::NoGit),
-            other => other.at(&self.dir),
+            other => other.with_path(&self.dir),
         }?;
         let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-        let (alive, ended) = sync_channel::<()>(0);
-        let (result, stderr_text, (stuck, status)) = thread::scope(|scope| {
-            let stderr_text = scope.spawn(move || {
-                let _alive = alive;
+        // Nothing is sent on this channel. The sender is dropped when git closes its stderr, which shows that git has ended.
+        let (stderr_open, stderr_closed) = sync_channel::<()>(0);
+        let (result, stderr_text, (was_killed_by_timeout, status)) = thread::scope(|scope| {
+            let stderr_reader = scope.spawn(move || {
+                let _stderr_open = stderr_open;
                 stderr.map(last_lines).unwrap_or_default()
             });
-            let limit = self.limit;
-            let end = scope.spawn(move || {
-                let timed_out = ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
+            let timeout = self.timeout;
+            let watchdog = scope.spawn(move || {
+                let timed_out = stderr_closed.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout);
                 (timed_out && child.kill().is_ok(), child.wait())
             });
-            (work(stdin, stdout), join_thread(stderr_text), join_thread(end))
+            (work(stdin, stdout), join_thread(stderr_reader), join_thread(watchdog))
         });
-        let status = status.at(&self.dir)?;
-        let (command, path) = (self.name, self.dir);
-        let full = ["No space left", "Out of diskspace", "quota exceeded"];
-        if stuck {
-            Err(Error::Stuck { command, path })
-        } else if status.success()
-            || status.code() == Some(self.accepted)
-            || (result.is_err() && status.code().is_none())
+        let status = status.with_path(&self.dir)?;
+        let (command, path) = (self.subcommand, self.dir);
+        let disk_full_phrases = ["No space left", "Out of diskspace", "quota exceeded"];
+        // If `work` fails, it closes the pipes, and git can die of SIGPIPE. The error to report is then the one from `work`.
+        let died_after_work_failed = result.is_err() && status.code().is_none();
+        if was_killed_by_timeout {
+            Err(Error::GitTimedOut { command, path })
+        } else if status.success() || status.code() == Some(self.accepted_exit_code) || died_after_work_failed
         {
             result
-        } else if full.iter().any(|words| stderr_text.contains(words)) {
+        } else if disk_full_phrases.iter().any(|phrase| stderr_text.contains(phrase)) {
             Err(Error::DiskFull { path })
         } else {
             Err(Error::Git {
@@ -222,7 +237,7 @@ impl Git {
 fn last_lines(stderr: impl Read) -> String {
     let mut lines = Vec::new();
     for line in BufReader::new(stderr).split(b'\n').map_while(io::Result::ok) {
-        lines.push(printable(&line, 400));
+        lines.push(printable_tail(&line, 400));
         lines.drain(..lines.len().saturating_sub(6));
     }
     lines.join(" ")
@@ -232,60 +247,61 @@ pub(crate) fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-pub(crate) fn text(bytes: &[u8]) -> String {
+pub(crate) fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The last `most` characters, with control characters replaced so that the text is safe to print.
-pub(crate) fn printable(bytes: &[u8], most: usize) -> String {
-    let all: Vec<char> = text(bytes).chars().map(|c| if c.is_control() { '?' } else { c }).collect();
-    let cut = all.len().saturating_sub(most);
-    (cut > 0).then_some(&'…').into_iter().chain(&all[cut..]).collect()
+/// Returns the last `chars_max` characters, with control characters replaced so that the text is safe to print.
+pub(crate) fn printable_tail(bytes: &[u8], chars_max: usize) -> String {
+    let chars: Vec<char> =
+        lossy_string(bytes).chars().map(|c| if c.is_control() { '?' } else { c }).collect();
+    let skipped = chars.len().saturating_sub(chars_max);
+    (skipped > 0).then_some(&'…').into_iter().chain(&chars[skipped..]).collect()
 }
 
-pub(crate) fn path(bytes: &[u8]) -> &Path {
+pub(crate) fn bytes_to_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-pub(crate) fn bytes(path: &Path) -> &[u8] {
+pub(crate) fn path_to_bytes(path: &Path) -> &[u8] {
     path.as_os_str().as_bytes()
 }
 
 /// Splits the NUL-separated output that git prints with `-z`.
-pub(crate) fn records(output: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn split_at_nul(output: &[u8]) -> impl Iterator<Item = &[u8]> {
     output.split(|byte| *byte == 0).filter(|record| !record.is_empty())
 }
 
-/// Splits `record` at the first byte that equals `at`.
-pub(crate) fn cut(record: &[u8], at: u8) -> Option<(&[u8], &[u8])> {
-    record.iter().position(|byte| *byte == at).map(|at| (&record[..at], &record[at + 1..]))
+/// Splits `record` at the first byte that equals `separator`.
+pub(crate) fn split_once(record: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    record.iter().position(|byte| *byte == separator).map(|index| (&record[..index], &record[index + 1..]))
 }
 
-/// Builds input for git: the items, each followed by the byte `end`.
-pub(crate) fn list(items: impl IntoIterator<Item = impl AsRef<[u8]>>, end: u8) -> Vec<u8> {
-    let mut all = Vec::new();
+/// Builds input for git: the items, each followed by the byte `terminator`.
+pub(crate) fn join_terminated(items: impl IntoIterator<Item = impl AsRef<[u8]>>, terminator: u8) -> Vec<u8> {
+    let mut output = Vec::new();
     for item in items {
-        all.extend_from_slice(item.as_ref());
-        all.push(end);
+        output.extend_from_slice(item.as_ref());
+        output.push(terminator);
     }
-    all
+    output
 }
 
-/// Quotes a path or a configuration value for the places where git reads line by line.
-pub(crate) fn quoted(name: &[u8]) -> Vec<u8> {
-    let mut all = vec![b'"'];
-    for byte in name {
+/// Quotes a path or a configuration value for input that git reads line by line.
+pub(crate) fn quote_for_git(value: &[u8]) -> Vec<u8> {
+    let mut output = vec![b'"'];
+    for byte in value {
         match byte {
-            b'\n' => all.extend(b"\\n"),
-            b'"' | b'\\' => all.extend([b'\\', *byte]),
-            _ => all.push(*byte),
+            b'\n' => output.extend(b"\\n"),
+            b'"' | b'\\' => output.extend([b'\\', *byte]),
+            _ => output.push(*byte),
         }
     }
-    all.push(b'"');
-    all
+    output.push(b'"');
+    output
 }
 
 /// Whether `word` is a full SHA-1 or SHA-256 object id.
-pub(crate) fn is_id(word: &str) -> bool {
+pub(crate) fn is_object_id(word: &str) -> bool {
     matches!(word.len(), 40 | 64) && word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

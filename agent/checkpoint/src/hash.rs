@@ -1,6 +1,7 @@
-//! Stores the files of a work tree as git blobs and trees while a checkpoint is taken. Files are stored byte for byte: no git
-//! filter or attribute is applied. The objects go into a [`Store`], a private git directory apart from the user's repository.
-//! Hashes are cached between checkpoints, and uncommitted files that contain a secret are left out.
+//! Stores the files of a work tree as git blobs and trees while a checkpoint (a saved copy of the work tree) is taken. Files
+//! are stored byte for byte: no git filter or attribute is applied. The objects go into a [`Store`], a private git directory
+//! separate from the user's repository. Object ids (hashes) are cached between checkpoints. Uncommitted content that contains a
+//! secret is left out of the checkpoint.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -9,21 +10,21 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 
-use crate::error::{At, Result};
-use crate::git::{bytes, cut, list, path, quoted, text};
+use crate::error::{Result, WithPath};
+use crate::git::{bytes_to_path, join_terminated, lossy_string, path_to_bytes, quote_for_git, split_once};
 use crate::manifest::{DIRECTORY, LINK};
 use crate::store::{Entry, Store};
 use crate::survey::{DiskEntry, LeftOutReason, Listing, digest};
-use crate::{Progress, Step};
+use crate::{Progress, ProgressReport};
 
-/// The name of the file, in the store's directory, that caches hashes.
+/// The name of the file, in the store's directory, that caches object ids.
 pub(crate) const HASH_CACHE: &str = "hashes";
 
-/// Values that must not be stored.
+/// Secret values, such as API keys, that must not be stored.
 pub(crate) struct Secrets<'a>(Vec<&'a str>);
 
 impl<'a> Secrets<'a> {
-    /// Ignores values under 8 bytes: one like `1` or `true` would match a great many files.
+    /// Ignores values shorter than 8 bytes, because a value like `1` or `true` would match too many files.
     pub(crate) fn new(values: &'a [String]) -> Self {
         Self(values.iter().map(|value| value.trim()).filter(|value| value.len() >= 8).collect())
     }
@@ -41,234 +42,268 @@ impl<'a> Secrets<'a> {
 
     /// Replaces each secret in `content` with `[secret]`.
     pub(crate) fn redact(&self, content: &[u8]) -> Vec<u8> {
-        self.0.iter().fold(text(content), |content, secret| content.replace(secret, "[secret]")).into()
+        self.0
+            .iter()
+            .fold(lossy_string(content), |content, secret| content.replace(secret, "[secret]"))
+            .into()
     }
 
-    /// Copies as much as it can read; returns the byte count, and whether the data contained a secret.
-    pub(crate) fn copy(&self, from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(u64, bool)> {
+    /// Copies until the end of `from` or a read error. Returns the byte count, and whether the data contained a secret.
+    pub(crate) fn copy_and_scan(&self, from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(u64, bool)> {
+        // The window keeps the end of the previous chunk, so that a secret that spans two chunks is found.
         let overlap = self.0.iter().map(|secret| secret.len()).max().unwrap_or(0);
-        let (mut window, mut copied, mut seen) = (Vec::with_capacity(8192), 0, false);
+        let (mut window, mut copied, mut has_secret) = (Vec::with_capacity(8192), 0, false);
         while let Ok(count @ 1..) = from.take(1 << 16).read_to_end(&mut window) {
             to.write_all(&window[window.len() - count..])?;
             copied += count as u64;
-            seen = seen || self.occur_in(&window);
+            has_secret = has_secret || self.occur_in(&window);
             window.drain(..window.len().saturating_sub(overlap));
         }
-        Ok((copied, seen))
+        Ok((copied, has_secret))
     }
 }
 
+/// Computes the object ids of files and directories, and stores the objects that are new.
 pub(crate) struct Hasher<'a> {
     store: &'a Store,
     secrets: &'a Secrets<'a>,
     progress: Progress<'a>,
-    /// The cached object ids. The key is a file's stamp (a digest of its path, times, inode and size) or the digest of a tree's
-    /// listing.
-    remembered: HashMap<u64, String>,
+    /// The object ids from the cache file. For a file, the map's key is its stamp: a digest of its path, times, inode and size.
+    /// For a tree, the key is a digest of the list of its entries.
+    cached_ids: HashMap<u64, String>,
     /// The new content of the cache file.
-    next: Vec<u8>,
-    /// Blobs that the checkpoint already contains as git-lfs objects. The size limit does not apply to them.
-    pub(crate) lfs: HashSet<String>,
+    new_cache: Vec<u8>,
+    /// The ids of the blobs that the checkpoint already contains as git-lfs objects. The limit on file size does not apply to
+    /// them.
+    pub(crate) lfs_blob_ids: HashSet<String>,
 }
 
 /// The result of sending one file to `git fast-import`.
 enum ImportOutcome {
-    Whole,
+    Stored,
+    /// The file became shorter while it was being read.
     Shrunk,
-    Gone,
-    Refused(LeftOutReason),
+    Vanished,
+    LeftOut(LeftOutReason),
 }
 
 impl<'a> Hasher<'a> {
     pub(crate) fn new(store: &'a Store, secrets: &'a Secrets<'a>, progress: Progress<'a>) -> Self {
         let file = fs::read(store.dir.join(HASH_CACHE)).unwrap_or_default();
-        let size = 8 + store.format.digits();
-        let mut remembered = HashMap::with_capacity(file.len() / size);
-        let records = file.chunks_exact(size).filter_map(<[u8]>::split_first_chunk);
-        remembered.extend(records.map(|(key, id)| (u64::from_le_bytes(*key), text(id))));
-        Self { store, secrets, progress, remembered, next: Vec::new(), lfs: HashSet::new() }
+        let record_size = 8 + store.format.id_hex_digits();
+        let mut cached_ids = HashMap::with_capacity(file.len() / record_size);
+        let records = file.chunks_exact(record_size).filter_map(<[u8]>::split_first_chunk);
+        cached_ids.extend(records.map(|(key, id)| (u64::from_le_bytes(*key), lossy_string(id))));
+        Self { store, secrets, progress, cached_ids, new_cache: Vec::new(), lfs_blob_ids: HashSet::new() }
     }
 
-    pub(crate) fn save(self) -> Result<()> {
-        // The old cache is removed first, because ext4 flushes a file at once when it is renamed over another. Losing the cache
-        // only costs time.
+    pub(crate) fn save_cache(self) -> Result<()> {
+        // The old cache is removed first, because `write` replaces a file by renaming, and ext4 does a slow flush when a rename
+        // overwrites a file. The flush is not needed: losing the cache in a crash only costs time.
         fs::remove_file(self.store.dir.join(HASH_CACHE)).ok();
-        self.store.write(HASH_CACHE, &self.next)
+        self.store.write(HASH_CACHE, &self.new_cache)
     }
 
-    fn remember(&mut self, key: Option<u64>, id: &str) {
-        if let Some(key) = key.filter(|_| id.len() == self.store.format.digits()) {
-            self.next.extend_from_slice(&key.to_le_bytes());
-            self.next.extend_from_slice(id.as_bytes());
+    fn add_to_cache(&mut self, key: Option<u64>, id: &str) {
+        if let Some(key) = key.filter(|_| id.len() == self.store.format.id_hex_digits()) {
+            self.new_cache.extend_from_slice(&key.to_le_bytes());
+            self.new_cache.extend_from_slice(id.as_bytes());
         }
     }
 
-    /// Sets each file's hash. A rejected file gets the hash of its committed content, or is removed from the listing.
-    pub(crate) fn files(&mut self, listing: &mut Listing, limit: u64) -> Result<()> {
+    /// Sets each file's object id, and stores new content. If a file is too large, is unreadable or contains a secret, it is
+    /// recorded as left out. It then gets the id of its committed content or, if it has none, is removed from `listing.files`.
+    pub(crate) fn store_files(&mut self, listing: &mut Listing, file_bytes_max: u64) -> Result<()> {
+        // An empty id means that the file's content has not been hashed yet.
         for file in &mut listing.files {
-            file.id = file.stamp.and_then(|stamp| self.remembered.remove(&stamp)).unwrap_or_default();
+            file.id = file.stamp.and_then(|stamp| self.cached_ids.remove(&stamp)).unwrap_or_default();
         }
-        let unknown = listing.files.iter_mut().filter(|file| file.id.is_empty() && file.kind != LINK);
-        let mut tracked: Vec<_> = unknown.filter(|file| file.committed.is_some()).collect();
-        self.compare(&listing.root, &mut tracked)?;
-        for file in tracked.into_iter().filter(|file| file.size <= limit && !self.is_stored(file)) {
+        let uncached = listing.files.iter_mut().filter(|file| file.id.is_empty() && file.kind != LINK);
+        // `committed` holds a tracked file's git mode and object id in HEAD.
+        let mut tracked: Vec<_> = uncached.filter(|file| file.committed.is_some()).collect();
+        self.hash_without_storing(&listing.root, &mut tracked)?;
+        // Clear the ids of the tracked files that have changed, so that `import` stores them below. A file that is too large is
+        // not stored, so it keeps its id.
+        for file in
+            tracked.into_iter().filter(|file| file.size <= file_bytes_max && !self.is_already_stored(file))
+        {
             file.id.clear();
         }
-        let (mut new, mut refused) = (Vec::new(), Vec::new());
+        let (mut to_import, mut left_out) = (Vec::new(), Vec::new());
         for file in &mut listing.files {
-            self.remember(file.stamp, &file.id);
-            if file.size > limit && !self.is_stored(file) {
-                refused.push((LeftOutReason::Large, file));
+            self.add_to_cache(file.stamp, &file.id);
+            if file.size > file_bytes_max && !self.is_already_stored(file) {
+                left_out.push((LeftOutReason::TooLarge, file));
             } else if file.id.is_empty() {
-                new.push(file);
+                to_import.push(file);
             }
         }
-        let outcomes = self.import(&listing.root, &mut new, limit)?;
-        for (file, sent) in new.into_iter().zip(outcomes) {
-            match sent {
-                ImportOutcome::Whole => self.remember(file.stamp, &file.id),
-                ImportOutcome::Gone => file.id.clear(),
-                ImportOutcome::Shrunk => refused.push((LeftOutReason::Unreadable, file)),
-                ImportOutcome::Refused(why) => refused.push((why, file)),
+        let outcomes = self.import(&listing.root, &mut to_import, file_bytes_max)?;
+        for (file, outcome) in to_import.into_iter().zip(outcomes) {
+            match outcome {
+                ImportOutcome::Stored => self.add_to_cache(file.stamp, &file.id),
+                ImportOutcome::Vanished => file.id.clear(),
+                ImportOutcome::Shrunk => left_out.push((LeftOutReason::Unreadable, file)),
+                ImportOutcome::LeftOut(reason) => left_out.push((reason, file)),
             }
         }
-        for (why, file) in refused {
-            listing.left_out.insert((why, file.path.clone()));
+        for (reason, file) in left_out {
+            listing.left_out.insert((reason, file.path.clone()));
+            // `kind` is the git mode. A file that was never committed gets an empty id, and is removed below.
             (file.kind, file.id) = file.committed.take().unwrap_or_default();
         }
         listing.files.retain(|file| !file.id.is_empty());
         Ok(())
     }
 
-    fn is_stored(&self, file: &DiskEntry) -> bool {
-        file.committed.as_ref().is_some_and(|(_, id)| *id == file.id) || self.lfs.contains(&file.id)
+    /// Whether the file's content needs no storing, because it is committed or is a git-lfs object.
+    fn is_already_stored(&self, file: &DiskEntry) -> bool {
+        file.committed.as_ref().is_some_and(|(_, id)| *id == file.id) || self.lfs_blob_ids.contains(&file.id)
     }
 
-    /// Hashes the files without storing them, since most still have their committed content.
-    fn compare(&self, root: &Path, files: &mut [&mut DiskEntry]) -> Result<()> {
-        let (mut done, mut batch) = (0, files.len());
+    /// Sets the object ids of these tracked files. Nothing is stored, since most of them still have their committed content.
+    fn hash_without_storing(&self, root: &Path, files: &mut [&mut DiskEntry]) -> Result<()> {
+        let (mut done, mut batch_size) = (0, files.len());
         while done < files.len() {
-            let (start, end) = (done, files.len().min(done + batch));
-            let names = files[start..end].iter().map(|file| quoted(bytes(&root.join(path(&file.path)))));
-            let input = list(names, b'\n');
-            self.store.git("hash-object --no-filters --stdin-paths").accept(128).stream(
+            let (start, end) = (done, files.len().min(done + batch_size));
+            let names = files[start..end]
+                .iter()
+                .map(|file| quote_for_git(path_to_bytes(&root.join(bytes_to_path(&file.path)))));
+            let input = join_terminated(names, b'\n');
+            // Git exits with code 128 when it cannot read a file. That case is handled below.
+            self.store.git("hash-object --no-filters --stdin-paths").accept_exit_code(128).run_streaming(
                 &input,
                 |output| {
                     for line in output.lines().take(end - start) {
-                        files[done].id = line.at(root)?;
+                        files[done].id = line.with_path(root)?;
                         done += 1;
-                        report(self.progress, "reading files", done, files.len());
+                        report_progress(self.progress, "reading files", done, files.len());
                     }
                     Ok(())
                 },
             )?;
             if done < end {
-                // Git exits at a file that has vanished. Many more may have, so the next 256 files are skipped and left to
-                // `import`.
-                (done, batch) = (end.min(done + 256), 256);
+                // Git stopped at a file that has vanished. The files after it might have vanished too, and restarting git for
+                // each would be slow. So skip 256 files, which `import` will handle, and continue in smaller batches.
+                (done, batch_size) = (end.min(done + 256), 256);
             }
         }
         Ok(())
     }
 
-    /// Stores the files. This process reads them instead of git, so that the bytes searched for secrets are exactly the bytes
-    /// stored.
-    fn import(&self, root: &Path, files: &mut [&mut DiskEntry], limit: u64) -> Result<Vec<ImportOutcome>> {
+    /// Stores the files. This process reads them and pipes them to git, so that the bytes searched for secrets are exactly the
+    /// bytes stored.
+    fn import(
+        &self,
+        root: &Path,
+        files: &mut [&mut DiskEntry],
+        file_bytes_max: u64,
+    ) -> Result<Vec<ImportOutcome>> {
         if files.is_empty() {
             return Ok(Vec::new());
         }
-        let marks = self.store.temporary(b"")?;
-        let option = [b"--export-marks=", bytes(&marks)].concat();
-        // Git sets zlib up anew for each blob; without this, glibc gives the memory back to the kernel each time.
+        // Each blob is sent with a number, its mark. Git writes the object id for each mark to this file.
+        let marks_file = self.store.create_temporary_file(b"")?;
+        let option = [b"--export-marks=", path_to_bytes(&marks_file)].concat();
+        // Git allocates zlib's buffers again for each blob. The two `MALLOC_` variables stop glibc from returning that memory to
+        // the kernel each time, which would be slow.
         let git = self.store.git("fast-import --quiet --depth=0").env("MALLOC_TRIM_THRESHOLD_", "16777216");
-        let git = git.env("MALLOC_MMAP_THRESHOLD_", "4194304").set("core.fsync", "none");
-        let outcomes = git.args([path(&option)]).interact(|input, _| {
+        let git = git.env("MALLOC_MMAP_THRESHOLD_", "4194304").with_config("core.fsync", "none");
+        let outcomes = git.args([bytes_to_path(&option)]).interact(|input, _| {
             let mut outcomes = Vec::new();
             for (file, mark) in files.iter().zip(1..) {
-                let mut tries = (0..3).map(|_| self.send(root, file, mark, limit, input));
+                // A file that shrinks while it is read is sent again, up to three times in all.
+                let mut tries = (0..3).map(|_| self.send_blob(root, file, mark, file_bytes_max, input));
                 outcomes.push(
                     tries
-                        .find(|sent| !matches!(sent, Ok(ImportOutcome::Shrunk)))
+                        .find(|outcome| !matches!(outcome, Ok(ImportOutcome::Shrunk)))
                         .unwrap_or(Ok(ImportOutcome::Shrunk))?,
                 );
-                report(self.progress, "storing files", mark, files.len());
+                report_progress(self.progress, "storing files", mark, files.len());
             }
             Ok(outcomes)
         })?;
-        for (mark, id) in
-            fs::read_to_string(&marks).at(&marks)?.lines().filter_map(|line| line.split_once(' '))
+        for (mark, id) in fs::read_to_string(&marks_file)
+            .with_path(&marks_file)?
+            .lines()
+            .filter_map(|line| line.split_once(' '))
         {
-            let at = mark.trim_start_matches(':').parse::<usize>().ok().and_then(|mark| mark.checked_sub(1));
-            if let Some(file) = at.and_then(|at| files.get_mut(at)) {
+            let index =
+                mark.trim_start_matches(':').parse::<usize>().ok().and_then(|mark| mark.checked_sub(1));
+            if let Some(file) = index.and_then(|index| files.get_mut(index)) {
                 file.id = id.into();
             }
         }
         Ok(outcomes)
     }
 
-    fn send(
+    fn send_blob(
         &self,
         root: &Path,
         file: &DiskEntry,
         mark: usize,
-        limit: u64,
+        file_bytes_max: u64,
         to: &mut dyn Write,
     ) -> io::Result<ImportOutcome> {
-        let (size, content) = match open(root, file) {
-            Ok((size, _)) if size > limit => return Ok(ImportOutcome::Refused(LeftOutReason::Large)),
+        let (size, content) = match open_content(root, file) {
+            Ok((size, _)) if size > file_bytes_max => {
+                return Ok(ImportOutcome::LeftOut(LeftOutReason::TooLarge));
+            }
             Ok(opened) => opened,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                return Ok(ImportOutcome::Gone);
+                return Ok(ImportOutcome::Vanished);
             }
-            Err(_) => return Ok(ImportOutcome::Refused(LeftOutReason::Unreadable)),
+            Err(_) => return Ok(ImportOutcome::LeftOut(LeftOutReason::Unreadable)),
         };
         write!(to, "blob\nmark :{mark}\ndata {size}\n")?;
-        let (copied, secret) = self.secrets.copy(&mut content.take(size), to)?;
+        let (copied, has_secret) = self.secrets.copy_and_scan(&mut content.take(size), to)?;
         // Git expects `size` bytes and a newline, so a file that has shrunk is padded.
         io::copy(&mut io::repeat(b'\n').take(size - copied + 1), to)?;
-        Ok(match (secret, copied < size) {
-            (true, _) => ImportOutcome::Refused(LeftOutReason::Secret),
+        Ok(match (has_secret, copied < size) {
+            (true, _) => ImportOutcome::LeftOut(LeftOutReason::Secret),
             (_, true) => ImportOutcome::Shrunk,
-            _ => ImportOutcome::Whole,
+            _ => ImportOutcome::Stored,
         })
     }
 
     /// Writes the git tree of these entries, which must be sorted by path, and returns its id.
-    pub(crate) fn tree(&mut self, entries: &[Entry]) -> Result<String> {
+    pub(crate) fn write_tree(&mut self, entries: &[Entry]) -> Result<String> {
         self.store
             .git("mktree -z --batch --missing")
-            .interact(|input, output| self.subtree(entries, 0, input, output))
+            .interact(|input, output| self.write_subtree(entries, 0, input, output))
     }
 
-    fn subtree(
+    /// Writes the tree of one directory through `git mktree`, and returns its id. The first `prefix_len` bytes of each entry's
+    /// path are the path of that directory.
+    fn write_subtree(
         &mut self,
         mut entries: &[Entry],
-        skip: usize,
+        prefix_len: usize,
         input: &mut dyn Write,
         output: &mut dyn BufRead,
     ) -> io::Result<String> {
         let mut lines = Vec::new();
         while let Some(first) = entries.first() {
-            let (name, count) = if let Some((name, _)) = cut(&first.path[skip..], b'/') {
-                let prefix = &first.path[..=skip + name.len()];
+            let (name, count) = if let Some((name, _)) = split_once(&first.path[prefix_len..], b'/') {
+                let prefix = &first.path[..=prefix_len + name.len()];
                 let count = entries.partition_point(|entry| entry.path.starts_with(prefix));
                 write!(
                     lines,
                     "40000 tree {}\t",
-                    self.subtree(&entries[..count], prefix.len(), input, output)?
+                    self.write_subtree(&entries[..count], prefix.len(), input, output)?
                 )?;
                 (name, count)
             } else {
-                let sort = if first.kind == DIRECTORY { "tree" } else { "blob" };
-                write!(lines, "{:o} {sort} {}\t", first.kind, first.id)?;
-                (&first.path[skip..], 1)
+                let object_type = if first.mode == DIRECTORY { "tree" } else { "blob" };
+                write!(lines, "{:o} {object_type} {}\t", first.mode, first.id)?;
+                (&first.path[prefix_len..], 1)
             };
             lines.extend_from_slice(name);
             lines.push(0);
             entries = &entries[count..];
         }
         let key = digest(&lines);
-        let mut id = self.remembered.get(&key).cloned().unwrap_or_default();
+        let mut id = self.cached_ids.get(&key).cloned().unwrap_or_default();
         if id.is_empty() {
             lines.push(0);
             input.write_all(&lines)?;
@@ -276,27 +311,27 @@ impl<'a> Hasher<'a> {
             output.read_line(&mut id)?;
             id.pop().ok_or(ErrorKind::UnexpectedEof)?;
         }
-        self.remember(Some(key), &id);
+        self.add_to_cache(Some(key), &id);
         Ok(id)
     }
 }
 
-/// Opens a file and returns its size and content; a symlink's content is its target. Follows no link and never blocks, since the
-/// file may have been replaced by a symlink or a pipe after it was listed.
-pub(crate) fn open(root: &Path, file: &DiskEntry) -> io::Result<(u64, Box<dyn Read>)> {
-    let full = root.join(path(&file.path));
+/// Opens a file and returns its size and content. A symlink's content is its target. The call follows no symlink and never
+/// blocks, since the file might have been replaced by a symlink or a pipe after it was listed.
+pub(crate) fn open_content(root: &Path, file: &DiskEntry) -> io::Result<(u64, Box<dyn Read>)> {
+    let full_path = root.join(bytes_to_path(&file.path));
     if file.kind == LINK {
-        let target = bytes(&fs::read_link(full)?).to_vec();
+        let target = path_to_bytes(&fs::read_link(full_path)?).to_vec();
         return Ok((target.len() as u64, Box::new(io::Cursor::new(target))));
     }
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let opened = File::from(rustix::fs::open(full, flags, Mode::empty())?);
+    let opened = File::from(rustix::fs::open(full_path, flags, Mode::empty())?);
     Ok((opened.metadata()?.len(), Box::new(opened)))
 }
 
-/// Calls `progress`, at most about 200 times for the whole job.
-pub(crate) fn report(progress: Progress<'_>, what: &'static str, done: usize, total: usize) {
+/// Calls `progress` for only some values of `done`, so that there are at most about 200 calls as `done` counts up to `total`.
+pub(crate) fn report_progress(progress: Progress<'_>, what: &'static str, done: usize, total: usize) {
     if done == total || done.is_multiple_of(total / 200 + 1) {
-        progress(Step { what, done: done as u64, total: total as u64 });
+        progress(ProgressReport { what, done: done as u64, total: total as u64 });
     }
 }

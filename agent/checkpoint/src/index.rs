@@ -1,128 +1,147 @@
-//! Reads a git repository's index for a checkpoint, and recreates it on restore. The index is stored as its difference from HEAD,
-//! because the index file is megabytes of inode numbers and times, which differ in every clone and mean nothing elsewhere.
+//! Reads a git repository's index (the staging area) for a *checkpoint*, a saved copy of a coding agent's working directory, and
+//! recreates the index when the checkpoint is restored. Only the index's difference from HEAD is saved, because the index file
+//! itself is megabytes of inode numbers and timestamps that are valid only in the clone that wrote them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{At, Result};
-use crate::git::{cut, list, records, text};
-use crate::manifest::{Raw, SUBMODULE};
+use crate::error::{Result, WithPath};
+use crate::git::{join_terminated, lossy_string, split_at_nul, split_once};
+use crate::manifest::{ByteString, SUBMODULE_MODE};
 use crate::repository::Repository;
 use crate::store::{Entry, Store};
 
-/// Every path of an index, with its git file mode and object id if HEAD has the path.
-pub(crate) type Tracked = HashMap<Vec<u8>, Option<(u32, String)>>;
+/// Maps every path in the index to the path's git file mode and object id in HEAD, or to `None` if HEAD does not have the path.
+pub(crate) type TrackedPaths = HashMap<Vec<u8>, Option<(u32, String)>>;
 
 /// One index entry of a path: git file mode, object id and merge stage.
-type Version = (u32, String, u8);
+type IndexEntry = (u32, String, u8);
 
+/// The difference between a git index and HEAD.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Index {
-    /// The paths that differ from HEAD. An empty list means that the path was removed; several entries mean a conflict.
-    pub(crate) staged: BTreeMap<Raw, Vec<Version>>,
-    /// The conflicts that `git checkout -m` can bring back.
-    resolved: BTreeMap<Raw, Vec<Version>>,
+    /// The index entries of each path that differs from HEAD. A path normally has one entry, and has several during a merge
+    /// conflict. The list is empty for a path whose removal is staged, and for a path in `intended`.
+    pub(crate) staged: BTreeMap<ByteString, Vec<IndexEntry>>,
+    /// Git's resolve-undo data: the conflicting entries of each conflict that has been resolved. `git checkout -m` uses them to
+    /// recreate the conflict.
+    resolved: BTreeMap<ByteString, Vec<IndexEntry>>,
     /// Paths added with `git add --intent-to-add`.
-    intended: BTreeSet<Raw>,
+    intended: BTreeSet<ByteString>,
     /// Paths with the `assume-unchanged` flag.
-    assumed: BTreeSet<Raw>,
+    assumed: BTreeSet<ByteString>,
     /// Paths with the `skip-worktree` flag.
-    pub(crate) skipped: BTreeSet<Raw>,
+    pub(crate) skipped: BTreeSet<ByteString>,
 }
 
-fn version(record: &[u8]) -> Option<(&[u8], Version)> {
-    let (head, path) = cut(record, b'\t')?;
-    let mut words = str::from_utf8(head).ok()?.split(' ');
+/// Parses a record of `git ls-files --stage` into the path and its entry.
+fn parse_entry(record: &[u8]) -> Option<(&[u8], IndexEntry)> {
+    let (fields, path) = split_once(record, b'\t')?;
+    let mut words = str::from_utf8(fields).ok()?.split(' ');
     Some((
         path,
         (u32::from_str_radix(words.next()?, 8).ok()?, words.next()?.into(), words.next()?.parse().ok()?),
     ))
 }
 
-/// Maps each path in the output of a raw diff to its status line.
-fn differences(output: &[u8]) -> HashMap<&[u8], &[u8]> {
-    records(output).skip(1).step_by(2).zip(records(output).step_by(2)).collect()
+/// Maps each path in the output of `git diff-index --raw -z` to its status line, which has the old and new modes and object ids.
+fn parse_raw_diff(output: &[u8]) -> HashMap<&[u8], &[u8]> {
+    // The output alternates between a status line and its path.
+    split_at_nul(output).skip(1).step_by(2).zip(split_at_nul(output).step_by(2)).collect()
 }
 
 /// The old mode and object id in a status line of a raw diff; `None` for an added file.
-fn before(line: &[u8]) -> Option<(u32, String)> {
-    let line = text(line.get(1..)?);
+fn old_mode_and_id(line: &[u8]) -> Option<(u32, String)> {
+    let line = lossy_string(line.get(1..)?);
     let mut words = line.split(' ');
-    Some((u32::from_str_radix(words.next()?, 8).ok().filter(|kind| *kind != 0)?, words.nth(1)?.into()))
+    Some((u32::from_str_radix(words.next()?, 8).ok().filter(|mode| *mode != 0)?, words.nth(1)?.into()))
 }
 
 impl Index {
+    /// Reads the repository's index. `head` is the commit id of HEAD, if there is a commit. `store` is the private git object
+    /// store in which checkpoints are kept.
     pub(crate) fn read(
         repository: &Repository,
         head: Option<&str>,
         store: &Store,
-    ) -> Result<(Self, Tracked)> {
+    ) -> Result<(Self, TrackedPaths)> {
         // Work on a copy of the index, since all queries must see the same state.
-        let (file, copy) = (repository.git_dir.join("index"), store.temporary(b"")?);
+        let (file, copy) = (repository.git_dir.join("index"), store.create_temporary_file(b"")?);
         match if file.is_file() { std::fs::copy(&file, &copy) } else { Err(ErrorKind::NotFound.into()) } {
-            Err(error) if error.kind() == ErrorKind::NotFound => std::fs::remove_file(&copy).at(&copy)?,
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error).at(&file)?,
-            other => other.map(drop).at(&store.scratch)?,
+            // The repository has no index yet. Git treats a missing index file as an empty index, but rejects an empty file.
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                std::fs::remove_file(&copy).with_path(&copy)?
+            }
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error).with_path(&file)?,
+            other => other.map(drop).with_path(&store.scratch)?,
         }
-        // Reading a sparse index can write trees; they must not land in the person's repository.
-        let ours = store.sibling(repository.format)?;
-        ours.borrow(&repository.objects())?;
-        let query = |words| {
+        // Git can write tree objects while it reads a sparse index. They must not end up in the user's repository, so git gets a
+        // private object directory, with the repository's objects as an alternate.
+        let private_store = store.for_object_format(repository.format)?;
+        private_store.add_alternate(&repository.objects_dir())?;
+        let query = |arguments| {
             repository
-                .query(words)
+                .query(arguments)
                 .env("GIT_INDEX_FILE", &copy)
-                .env("GIT_OBJECT_DIRECTORY", ours.dir.join("objects"))
+                .env("GIT_OBJECT_DIRECTORY", private_store.dir.join("objects"))
         };
-        let against =
-            head.map_or_else(|| query("hash-object -t tree --stdin").line(), |head| Ok(head.into()))?;
-        let diff = |intended: &str| {
+        // Compare with HEAD, or with the empty tree if there is no commit yet.
+        let base = head
+            .map_or_else(|| query("hash-object -t tree --stdin").run_to_string(), |head| Ok(head.into()))?;
+        let diff = |intent_to_add_flag: &str| {
             query("diff-index --cached --raw -z --no-renames --ignore-submodules=none")
-                .args([intended, &against, "--"])
+                .args([intent_to_add_flag, &base, "--"])
                 .run()
         };
         let output = diff("--ita-visible-in-index")?;
-        let changed = differences(&output);
+        let changed = parse_raw_diff(&output);
         let mut index = Self::default();
-        index.staged.extend(changed.keys().map(|path| (Raw(path.to_vec()), Vec::new())));
+        index.staged.extend(changed.keys().map(|path| (ByteString(path.to_vec()), Vec::new())));
         let listing = query("ls-files -z --stage -v --resolve-undo").run()?;
-        let mut tracked = Tracked::with_capacity(listing.len() / 64);
-        for record in records(&listing) {
-            let Some((path, version)) = record.get(2..).and_then(version) else { continue };
+        let mut tracked = TrackedPaths::with_capacity(listing.len() / 64);
+        // Each record starts with a tag and a space. The tag `U` marks resolve-undo data, `h` assume-unchanged, `S`
+        // skip-worktree, and `s` both flags.
+        for record in split_at_nul(&listing) {
+            let Some((path, entry)) = record.get(2..).and_then(parse_entry) else { continue };
             if record[0] == b'U' {
-                index.resolved.entry(Raw(path.into())).or_default().push(version);
+                index.resolved.entry(ByteString(path.into())).or_default().push(entry);
                 continue;
             }
-            index.assumed.extend(matches!(record[0], b'h' | b's').then(|| Raw(path.into())));
-            index.skipped.extend(matches!(record[0], b'S' | b's').then(|| Raw(path.into())));
-            if let Some(versions) = index.staged.get_mut(path) {
-                versions.push(version);
-                tracked.insert(path.into(), changed.get(path).copied().and_then(before));
+            index.assumed.extend(matches!(record[0], b'h' | b's').then(|| ByteString(path.into())));
+            index.skipped.extend(matches!(record[0], b'S' | b's').then(|| ByteString(path.into())));
+            if let Some(entries) = index.staged.get_mut(path) {
+                entries.push(entry);
+                tracked.insert(path.into(), changed.get(path).copied().and_then(old_mode_and_id));
             } else {
-                tracked.insert(path.into(), Some((version.0, version.1)));
+                tracked.insert(path.into(), Some((entry.0, entry.1)));
             }
         }
-        // A path added with `git add -N` looks like an empty file. These are the prefixes of the empty blob's id in SHA-1 and
+        // A path added with `git add --intent-to-add` looks like an empty file. If any staged file is empty, run the diff again
+        // without such paths to tell the two cases apart. The prefixes below are those of the empty blob's id in SHA-1 and
         // SHA-256.
-        if index.blobs().any(|blob| blob.id.starts_with("e69de29b") || blob.id.starts_with("473a0f4c")) {
+        if index.extra_blobs().any(|blob| blob.id.starts_with("e69de29b") || blob.id.starts_with("473a0f4c"))
+        {
             let output = diff("--ita-invisible-in-index")?;
-            let real = differences(&output);
-            let only_intended = changed.iter().filter(|(path, line)| real.get(*path) != Some(line));
-            index.intended = only_intended.map(|(path, _)| Raw(path.to_vec())).collect();
+            let changed_without_intended = parse_raw_diff(&output);
+            let only_intended =
+                changed.iter().filter(|(path, line)| changed_without_intended.get(*path) != Some(line));
+            index.intended = only_intended.map(|(path, _)| ByteString(path.to_vec())).collect();
             index.staged.extend(index.intended.iter().map(|path| (path.clone(), Vec::new())));
         }
         Ok((index, tracked))
     }
 
     /// The blobs that the index needs besides those of HEAD.
-    pub(crate) fn blobs(&self) -> impl Iterator<Item = Entry> {
-        self.staged.iter().chain(&self.resolved).flat_map(|(path, versions)| {
-            let blobs = versions.iter().filter(|version| version.0 != SUBMODULE);
-            blobs.map(|(kind, id, _)| Entry { path: path.0.clone(), kind: *kind, id: id.clone() })
+    pub(crate) fn extra_blobs(&self) -> impl Iterator<Item = Entry> {
+        self.staged.iter().chain(&self.resolved).flat_map(|(path, entries)| {
+            let blobs = entries.iter().filter(|(mode, ..)| *mode != SUBMODULE_MODE);
+            blobs.map(|(mode, id, _)| Entry { path: path.0.clone(), mode: *mode, id: id.clone() })
         })
     }
 
+    /// Forgets the staged change of `path`, along with its resolve-undo data and its flags.
     pub(crate) fn unstage(&mut self, path: &[u8]) {
         self.staged.remove(path);
         self.resolved.remove(path);
@@ -132,43 +151,54 @@ impl Index {
 
     /// Writes the index into a newly created repository whose work tree files are already in place.
     pub(crate) fn write(&self, repository: &Repository, head: Option<&str>) -> Result<()> {
-        let git = |words| repository.git(words).set("core.sparseCheckout", "false");
-        let feed =
-            |words, input: Vec<u8>| if input.is_empty() { Ok(()) } else { git(words).feed(&input).map(drop) };
-        let set = |paths: &BTreeMap<Raw, Vec<Version>>| {
-            let mut lines: Vec<_> = paths.keys().map(|path| repository.format.removal(&path.0)).collect();
-            for (path, versions) in paths {
-                let line = |(kind, id, stage): &Version| {
-                    [format!("{kind:o} {id} {stage}\t").as_bytes(), &path.0].concat()
+        let git = |arguments| repository.git(arguments).with_config("core.sparseCheckout", "false");
+        let run_if_any_input = |arguments, input: Vec<u8>| {
+            if input.is_empty() { Ok(()) } else { git(arguments).run_with_input(&input).map(drop) }
+        };
+        let replace_entries = |paths: &BTreeMap<ByteString, Vec<IndexEntry>>| {
+            let mut lines: Vec<_> =
+                paths.keys().map(|path| repository.format.removal_record(&path.0)).collect();
+            for (path, entries) in paths {
+                let line = |(mode, id, stage): &IndexEntry| {
+                    [format!("{mode:o} {id} {stage}\t").as_bytes(), &path.0].concat()
                 };
-                lines.extend(versions.iter().map(line));
+                lines.extend(entries.iter().map(line));
             }
-            feed("update-index -z --index-info", list(lines, 0))
+            run_if_any_input("update-index -z --index-info", join_terminated(lines, b'\0'))
         };
         if let Some(head) = head {
             git("read-tree").args([head]).run()?;
         }
         if !self.resolved.is_empty() {
-            // Git records resolve-undo data only when a conflict is replaced. So stage each conflict again, then put the old
-            // entry back.
-            let mut back: BTreeMap<_, _> =
+            // Git records resolve-undo data only when a conflict is resolved. To recreate the data, stage each conflict again,
+            // and then resolve it by restoring the path's entry from HEAD.
+            let mut head_entries: BTreeMap<_, _> =
                 self.resolved.keys().map(|path| (path.clone(), Vec::new())).collect();
-            for (path, version) in records(&git("ls-files -z --stage").run()?).filter_map(version) {
-                if let Some(versions) = back.get_mut(path) {
-                    versions.push(version);
+            for (path, entry) in split_at_nul(&git("ls-files -z --stage").run()?).filter_map(parse_entry) {
+                if let Some(entries) = head_entries.get_mut(path) {
+                    entries.push(entry);
                 }
             }
-            set(&self.resolved)?;
-            set(&back)?;
+            replace_entries(&self.resolved)?;
+            replace_entries(&head_entries)?;
         }
-        set(&self.staged)?;
-        let there = |path: &&Raw| repository.top.join(crate::git::path(&path.0)).symlink_metadata().is_ok();
-        let intended = self.intended.iter().filter(there).map(|path| [b":(literal)", &path.0[..]].concat());
-        feed("add -N -f --pathspec-from-file=- --pathspec-file-nul", list(intended, 0))?;
-        feed("update-index -z --assume-unchanged --stdin", list(&self.assumed, 0))?;
-        feed("update-index -z --skip-worktree --stdin", list(&self.skipped, 0))?;
-        // Without a refresh, `git merge --abort` treats every file as changed. A failure is harmless: the next `git status`
-        // refreshes too.
+        replace_entries(&self.staged)?;
+        let exists_on_disk = |path: &&ByteString| {
+            repository.top.join(crate::git::bytes_to_path(&path.0)).symlink_metadata().is_ok()
+        };
+        let intended =
+            self.intended.iter().filter(exists_on_disk).map(|path| [b":(literal)", &path.0[..]].concat());
+        run_if_any_input(
+            "add -N -f --pathspec-from-file=- --pathspec-file-nul",
+            join_terminated(intended, b'\0'),
+        )?;
+        run_if_any_input(
+            "update-index -z --assume-unchanged --stdin",
+            join_terminated(&self.assumed, b'\0'),
+        )?;
+        run_if_any_input("update-index -z --skip-worktree --stdin", join_terminated(&self.skipped, b'\0'))?;
+        // Refresh the file timestamps in the index; otherwise `git merge --abort` treats every file as changed. If the refresh
+        // fails, no harm is done, because the next `git status` also refreshes them.
         git("update-index -q --unmerged --ignore-submodules --refresh").run().ok();
         Ok(())
     }

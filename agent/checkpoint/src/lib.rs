@@ -1,17 +1,22 @@
-//! Takes, restores, compares and pulls checkpoints. A checkpoint is the state of a session at one moment: its work tree, the git
-//! state of the repositories in it, and the agent program's own files. It is kept as git objects in a [`Vault`], a private
-//! directory apart from the user's repository, and travels as git packs, which the caller stores on the cluster. The crate is
-//! synchronous, runs the `git` program and uses no network. See `docs/checkpoints.md`. These are the main steps:
+//! Takes, restores and compares checkpoints, and *pulls* them into a user's repository as a branch. A checkpoint is the state of
+//! a coding-agent session at one moment: its work tree, the git state of the repositories in that tree, and the coding agent's
+//! own files. A checkpoint is kept as git objects in a [`Vault`], a private directory that is separate from the user's
+//! repository. It is transferred as git pack files, which the caller stores on the cluster.
 //!
-//! ```text
-//! survey (which files) + state (of each repository) -> hash -> one commit -> history, pack -> packs
-//! packs -> vault -> restore, rewind, diff, pull
-//! ```
+//! The crate is synchronous, runs the `git` program and uses no network. See `docs/checkpoints.md`.
 //!
-//! Each checkpoint is one commit without a parent. Its tree holds `tree/` (the work tree), `agent/` (the agent program's files),
-//! `manifest` (all metadata) and, for the Nth repository, `lfs/N/` (git-lfs objects) and `foreign/N` (a pack of its objects, if
-//! it uses another hash function than the checkpoint).
+//! To take a checkpoint, the module `survey` selects the files, and `state` reads the git state of each repository. `hash` stores
+//! the files as git objects. `history` then builds the packs that all sessions of a project share, and `pack` builds the
+//! session's own packs. To use a checkpoint on another machine, the caller first adds its packs to a vault there.
+//!
+//! A checkpoint usually builds on an earlier one, its *base*: it reuses the base's packs and adds only the objects that they
+//! lack. A *full* checkpoint has no base.
+//!
+//! Each checkpoint is one commit without a parent. The commit contains `tree/` (the work tree), `agent/` (the coding agent's
+//! files) and `manifest` (all metadata). For the Nth repository it also contains `lfs/N/` (git-lfs objects) and, if that
+//! repository uses a different hash function than the checkpoint, `foreign/N` (a pack of the repository's objects).
 
+mod changed_texts;
 mod config;
 mod error;
 mod git;
@@ -20,7 +25,6 @@ mod history;
 mod index;
 mod manifest;
 mod pack;
-mod place;
 mod pull;
 mod repository;
 mod restore;
@@ -29,7 +33,7 @@ mod state;
 mod store;
 mod survey;
 mod take;
-mod texts;
+mod tree_writer;
 mod vault;
 mod worktree;
 
@@ -37,21 +41,22 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub use changed_texts::ChangedText;
 pub use error::{Error, Result};
 pub use settings::Settings;
-pub use texts::ChangedText;
 pub use vault::Vault;
-pub use worktree::{branch, worktree};
+pub use worktree::{clone_work_tree, switch_to_new_branch};
 
-/// A larger file enters a checkpoint only if the repository already has its content.
+/// The size limit for a file in a checkpoint. A larger file is included only if the repository already has its content.
 pub const FILE_BYTES_MAX: u64 = 50_000_000;
 
 /// A progress callback. It is called on the caller's thread.
-pub type Progress<'a> = &'a dyn Fn(Step);
+pub type Progress<'a> = &'a dyn Fn(ProgressReport);
 
-/// How far a long job is, in files.
+/// The progress of a long job. `done` and `total` count files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Step {
+pub struct ProgressReport {
+    /// What the job is doing, such as "reading files".
     pub what: &'static str,
     pub done: u64,
     pub total: u64,
@@ -60,92 +65,100 @@ pub struct Step {
 /// A file in git's pack format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Pack {
-    /// The checksum with which the file ends and which covers all bytes before it: 40 or 64 hex digits.
+    /// The pack's name is the checksum at the end of the file, which covers all bytes before it. It has 40 or 64 hex digits.
     pub name: String,
+    /// The size of the file.
     pub bytes: u64,
     /// Whether the pack holds committed history that all sessions of the project share.
     pub shared: bool,
-    /// Set by the caller, to tell stored copies of the same bytes apart; 0 in a new pack.
+    /// A number that distinguishes several stored copies of the same pack. It is 0 in a new pack; the caller sets it.
     pub copy: u64,
 }
 
-/// Describes the contents of a shared pack. The description grows with the number of refs in the repository.
+/// A shared pack of committed history, with a description of its contents. The description can be large, because it grows with
+/// the number of refs in the repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     pub pack: Pack,
     /// All shared packs that this one builds on.
     pub needs: Vec<Pack>,
-    /// What these packs hold together, for each repository.
-    pub holds: Vec<Reach>,
-    /// The blobs in them that are objects of git-lfs.
+    /// The objects that `pack` and the packs in `needs` hold together, for each repository.
+    pub holds: Vec<ReachableObjects>,
+    /// The ids of the blobs in those packs that hold git-lfs objects.
     pub lfs: Vec<String>,
 }
 
-/// All objects reachable from a set of tips.
+/// The set of all git objects that are reachable from the object ids in `tips`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reach {
+pub struct ReachableObjects {
     pub tips: Vec<String>,
-    /// Commits whose parents do not count, sorted.
+    /// The commits at which a shallow clone is cut off, sorted. Their parents are not followed.
     pub shallow: Vec<String>,
-    /// Whether the repository is a partial clone, in which any tree or blob may be absent.
+    /// Whether the repository is a partial clone, in which any tree or blob might be absent.
     pub partial: bool,
 }
 
-/// Work tree, git state and agent files of one moment.
+/// A session's work tree, git state and coding-agent files at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Checkpoint {
     pub commit: String,
     /// Hash of the work tree alone.
     pub tree: String,
-    /// Everything that a restore needs, in order.
+    /// All packs that a restore needs, in order.
     pub packs: Vec<Pack>,
     /// How many files differ from the session's first checkpoint.
     pub files_changed: u32,
     /// Descriptions of at most 20 paths that were left out, the most unexpected first.
     pub left_out: Vec<String>,
-    /// How many things were left out although git does not ignore them. Unless 0, removing the tree loses work.
+    /// How many paths were left out although git does not ignore them. If this is not 0, deleting the work tree loses work.
     pub unsaved: u32,
-    pub line: Line,
+    /// The data that the next checkpoint of the session inherits.
+    pub line: Lineage,
 }
 
-/// State that each checkpoint of a session passes to the next. Opaque outside this crate.
+/// Data that each checkpoint of a session passes to the next. Opaque outside this crate.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Line {
-    /// The git tree against which changed files are counted.
+pub struct Lineage {
+    /// The git tree against which changed files are counted. Normally this is the tree of the session's first checkpoint.
     origin: String,
-    /// How many files had changed before `origin`.
+    /// How many files had changed before `origin` was chosen. It is 0 unless the first checkpoint's tree was unavailable on some
+    /// machine, so that a later tree had to become `origin`.
     changed_before: u32,
-    /// The commit of the last checkpoint that built on no other.
+    /// The commit of the latest full checkpoint. When the requested base needs too many packs, a new checkpoint builds on this
+    /// one instead.
     floor: String,
-    /// How many of the first entries of `Checkpoint::packs` belong to `floor`.
+    /// How many packs at the start of `Checkpoint::packs` belong to that full checkpoint.
     floor_packs: usize,
-    /// A repository that has these commits needs no shared pack for the work tree and HEAD. `None` if no short list of commits
-    /// suffices.
+    /// Where a local repository has these commits, the work tree and HEAD can be restored without any shared pack. `None` if no
+    /// short list of commits is enough for that.
     anchors: Option<Vec<String>>,
+    /// Set if the work tree is only a subdirectory of a git repository: its location in that repository.
     #[serde(skip_serializing_if = "Option::is_none")]
-    within: Option<manifest::Within>,
+    within: Option<manifest::SubtreeLocation>,
 }
 
 /// The arguments of [`Vault::take`].
 #[derive(Clone, Copy)]
-pub struct Take<'a> {
+pub struct CheckpointRequest<'a> {
+    /// The session's work tree.
     pub tree: &'a Path,
+    /// The directory in which the coding agent keeps its own files.
     pub agent_dir: Option<&'a Path>,
-    /// Files or folders relative to `agent_dir`; they may be missing.
+    /// The files or directories to include, relative to `agent_dir`. They do not have to exist.
     pub agent_files: &'a [PathBuf],
-    /// The checkpoint to build on. The cluster must have stored it, and must keep it.
+    /// The checkpoint whose packs the new checkpoint reuses. The cluster must have stored those packs, and must keep them.
     pub base: Option<&'a Checkpoint>,
-    /// The previous checkpoint. No new one is made if nothing differs from it.
+    /// The most recent checkpoint, which can be newer than `base`. If nothing has changed since then, no checkpoint is taken.
     pub last: Option<&'a Checkpoint>,
     /// The shared packs that the project already has.
     pub histories: &'a [History],
-    /// An uncommitted file that holds one of these values is left out. Values under 8 bytes do not count.
+    /// An uncommitted file that contains one of these values is left out. Values shorter than 8 bytes are ignored.
     pub secrets: &'a [String],
 }
 
-impl std::fmt::Debug for Take<'_> {
+impl std::fmt::Debug for CheckpointRequest<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Take").field("tree", &self.tree).field("base", &self.base).finish_non_exhaustive()
     }
@@ -153,10 +166,11 @@ impl std::fmt::Debug for Take<'_> {
 
 /// A new checkpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Taken {
+pub struct NewCheckpoint {
     pub checkpoint: Checkpoint,
-    /// Stored at [`Vault::pack_path`]; includes the pack of `history`.
+    /// The packs that were just written, including the pack of `history`. [`Vault::pack_path`] gives the location of each.
     pub new_packs: Vec<Pack>,
+    /// The new shared pack, if one was needed.
     pub history: Option<History>,
 }
 
@@ -168,11 +182,11 @@ pub struct Change {
     pub kind: String,
 }
 
-/// What [`Vault::pull`] made.
+/// The branch that [`Vault::pull`] has set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pulled {
+pub struct PulledBranch {
     pub branch: String,
     pub commit: String,
-    /// Sentences for the person about what the branch lacks.
+    /// Messages that tell the user which parts of the checkpoint the branch lacks.
     pub notes: Vec<String>,
 }

@@ -1,51 +1,54 @@
-//! The manifest: the JSON file in a checkpoint's commit that holds everything besides file contents, such as git state,
-//! permissions and empty directories.
+//! A checkpoint is a snapshot of the files of a coding agent's session, stored as a git commit. Its manifest is a JSON file in
+//! that commit. The manifest holds everything besides file contents, such as the state of git repositories, permissions and empty
+//! directories.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Result, damaged};
-use crate::git::is_id;
-use crate::state::State;
+use crate::error::{Result, damaged_error};
+use crate::git::is_object_id;
+use crate::state::RepositoryState;
 use crate::survey::DiskEntry;
 
 pub(crate) const VERSION: u32 = 1;
 
-/// Bytes that are written to JSON as one character each, since file names need not be UTF-8.
+/// A file name or other byte string. It need not be UTF-8, so each byte is written to JSON as one character.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub(crate) struct Raw(pub(crate) Vec<u8>);
+pub(crate) struct ByteString(pub(crate) Vec<u8>);
 
-impl From<String> for Raw {
+impl From<String> for ByteString {
     fn from(text: String) -> Self {
         Self(text.chars().map(|c| c as u8).collect())
     }
 }
 
-impl From<Raw> for String {
-    fn from(raw: Raw) -> Self {
+impl From<ByteString> for String {
+    fn from(raw: ByteString) -> Self {
         raw.0.into_iter().map(char::from).collect()
     }
 }
 
-impl std::borrow::Borrow<[u8]> for Raw {
+impl std::borrow::Borrow<[u8]> for ByteString {
     fn borrow(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl AsRef<[u8]> for Raw {
+impl AsRef<[u8]> for ByteString {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-/// The location of a tree that is only a part of a repository.
+/// Where a session's work tree lies within a git repository. It is used if the work tree is a subdirectory of the repository
+/// rather than its root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Within {
-    /// Ends with a slash.
-    pub(crate) prefix: Raw,
+pub(crate) struct SubtreeLocation {
+    /// The subdirectory's path within the repository. It ends with a slash.
+    pub(crate) prefix: ByteString,
+    /// The commit that the repository's `HEAD` points to, if any.
     pub(crate) head: Option<String>,
 }
 
@@ -53,26 +56,32 @@ pub(crate) struct Within {
 pub(crate) struct Manifest {
     pub(crate) version: u32,
     /// The repositories in the work tree, outer ones before nested ones.
-    pub(crate) repositories: Vec<State>,
+    pub(crate) repositories: Vec<RepositoryState>,
+    /// The metadata of the work tree.
     pub(crate) tree: TreeMetadata,
+    /// The metadata of the files that the coding agent keeps for itself, in a directory of its own.
     pub(crate) agent: TreeMetadata,
-    /// Files that are ignored but included anyway: they must not enter any commit.
-    pub(crate) carried: BTreeSet<Raw>,
-    /// Files whose current content was left out. The checkpoint has their committed content, if there is any.
-    pub(crate) withheld: BTreeSet<Raw>,
+    /// Files that git ignores but that the checkpoint includes anyway. They must not be committed to the user's repository.
+    pub(crate) carried: BTreeSet<ByteString>,
+    /// Files whose current content was left out, for example because it holds a secret or is too large. If such a file is
+    /// committed in its repository, the checkpoint has the committed version.
+    pub(crate) withheld: BTreeSet<ByteString>,
 }
 
 impl Manifest {
+    /// Parses and validates a manifest. In the error messages, "it" is the checkpoint.
     pub(crate) fn parse(json: &[u8]) -> Result<Self> {
         let manifest: Self = serde_json::from_slice(json)
-            .map_err(|error| damaged(format!("its manifest is unreadable ({error})")))?;
+            .map_err(|error| damaged_error(format!("its manifest is unreadable ({error})")))?;
         if manifest.version != VERSION {
-            return Err(damaged("another version of Stratavore made it"));
+            return Err(damaged_error("another version of Stratavore made it"));
         }
-        for state in &manifest.repositories {
-            // These ids become arguments of git, so they must not look like options.
-            if !state.reach.tips.iter().chain(&state.reach.shallow).chain(&state.head).all(|id| is_id(id)) {
-                return Err(damaged("its manifest has an object id that is not a hash"));
+        for repository in &manifest.repositories {
+            // `reach` describes the git objects that the repository needs: those reachable from the ids in `tips`, without going
+            // past the commits in `shallow`. These ids become arguments of git, so they must not look like options.
+            let needed = &repository.reach;
+            if !needed.tips.iter().chain(&needed.shallow).chain(&repository.head).all(|id| is_object_id(id)) {
+                return Err(damaged_error("its manifest has an object id that is not a hash"));
             }
         }
         Ok(manifest)
@@ -82,49 +91,54 @@ impl Manifest {
 /// The metadata that git's trees do not store.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct TreeMetadata {
-    /// The most common permissions of plain files, executables and directories. With fixed defaults, every path would be an
-    /// exception under another umask.
+    /// The most common permissions of plain files, executables and directories, in this order. They are computed for each
+    /// checkpoint. With fixed values, a user with an uncommon umask would have every path listed in `unusual`.
     usual: [u32; 3],
     /// The permissions of all paths that differ from `usual`.
-    unusual: BTreeMap<Raw, u32>,
+    unusual: BTreeMap<ByteString, u32>,
     /// Directories that contain no file of the checkpoint.
-    pub(crate) empty: BTreeSet<Raw>,
+    pub(crate) empty: BTreeSet<ByteString>,
 }
 
+// The modes by which git distinguishes the kinds of tree entries. A `kind` in this file is one of these values, whereas the
+// `mode` of a `DiskEntry` holds its Unix permissions.
 pub(crate) const DIRECTORY: u32 = 0o040_000;
 pub(crate) const FILE: u32 = 0o100_644;
 pub(crate) const EXECUTABLE: u32 = 0o100_755;
 pub(crate) const LINK: u32 = 0o120_000;
-pub(crate) const SUBMODULE: u32 = 0o160_000;
+pub(crate) const SUBMODULE_MODE: u32 = 0o160_000;
 
 impl TreeMetadata {
-    pub(crate) fn of(files: &[DiskEntry], directories: &[DiskEntry]) -> Self {
-        let mut shape = Self { usual: [0o644, 0o755, 0o755], ..Self::default() };
-        for (usual, kind) in shape.usual.iter_mut().zip([FILE, EXECUTABLE, DIRECTORY]) {
-            let all = || files.iter().chain(directories).filter(|found| found.kind == kind);
+    /// Collects the metadata of these entries. `files` must be sorted by path.
+    pub(crate) fn from_entries(files: &[DiskEntry], directories: &[DiskEntry]) -> Self {
+        let mut metadata = Self { usual: [0o644, 0o755, 0o755], ..Self::default() };
+        for (usual, kind) in metadata.usual.iter_mut().zip([FILE, EXECUTABLE, DIRECTORY]) {
+            let entries_of_kind = || files.iter().chain(directories).filter(|entry| entry.kind == kind);
             let mut counts = HashMap::<u32, usize>::new();
-            all().for_each(|found| *counts.entry(found.mode).or_default() += 1);
-            *usual =
-                counts.into_iter().max_by_key(|(mode, count)| (*count, *mode)).map_or(*usual, |most| most.0);
-            let others = all().filter(|found| found.mode != *usual);
-            shape.unusual.extend(others.map(|found| (Raw(found.path.clone()), found.mode)));
+            entries_of_kind().for_each(|entry| *counts.entry(entry.mode).or_default() += 1);
+            *usual = counts
+                .into_iter()
+                .max_by_key(|(mode, count)| (*count, *mode))
+                .map_or(*usual, |(mode, _)| mode);
+            let others = entries_of_kind().filter(|entry| entry.mode != *usual);
+            metadata.unusual.extend(others.map(|entry| (ByteString(entry.path.clone()), entry.mode)));
         }
         for directory in directories {
             let prefix = [&directory.path[..], b"/"].concat();
             let next = files.get(files.partition_point(|file| file.path < prefix));
             if !next.is_some_and(|file| file.path.starts_with(&prefix)) {
-                shape.empty.insert(Raw(directory.path.clone()));
+                metadata.empty.insert(ByteString(directory.path.clone()));
             }
         }
-        shape
+        metadata
     }
 
-    /// Default permissions, for files whose own permissions do not matter.
-    pub(crate) fn plain() -> Self {
-        Self::of(&[], &[])
+    /// Returns metadata that gives every path the default permissions. Use it when the original permissions do not matter.
+    pub(crate) fn with_default_permissions() -> Self {
+        Self::from_entries(&[], &[])
     }
 
-    pub(crate) fn mode(&self, path: &[u8], kind: u32) -> u32 {
+    pub(crate) fn permissions_of(&self, path: &[u8], kind: u32) -> u32 {
         let usual = match kind {
             DIRECTORY => self.usual[2],
             EXECUTABLE => self.usual[1],

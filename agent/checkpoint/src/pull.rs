@@ -1,32 +1,39 @@
-//! Implements `stratavore pull`: turns a checkpoint (a session's files and git state at one moment) into a branch in the user's
-//! own repository. The git configuration in the checkpoint is not trusted, and is never read here.
+//! Implements `stratavore pull`: turns a checkpoint (the files and git state of a coding-agent session at one moment) into a
+//! branch in the user's own repository, which is named `local` here. The git configuration in the checkpoint is not trusted, and
+//! is never read here.
+//!
+//! A `Vault` holds the checkpoints of one session, and its `Store` is the git object database behind it. A checkpoint can contain
+//! several repositories, such as submodules. Each has a `RepositoryState`, and a `prefix`, which is its path in the session's
+//! work tree.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
 
-use crate::error::{At, Error, Result};
-use crate::git::{Git, list, path, printable, records, text};
-use crate::manifest::{Manifest, SUBMODULE, TreeMetadata};
-use crate::place::{TreeWriter, check, parents};
+use crate::error::{Error, Result, WithPath};
+use crate::git::{Git, bytes_to_path, join_terminated, lossy_string, printable_tail, split_at_nul};
+use crate::manifest::{Manifest, SUBMODULE_MODE, TreeMetadata};
 use crate::repository::Repository;
-use crate::restore::{copy_lfs, objects_of};
-use crate::state::State;
-use crate::store::{Entry, Store, entries};
-use crate::vault::{Need, local};
-use crate::{Checkpoint, Progress, Pulled, Reach, Vault, config};
+use crate::restore::{copy_lfs, repository_objects};
+use crate::state::RepositoryState;
+use crate::store::{Entry, Store, list_tree_files};
+use crate::tree_writer::{TreeWriter, ancestors, check_path_allowed};
+use crate::vault::{Need, find_user_repository};
+use crate::{Checkpoint, Progress, PulledBranch, ReachableObjects, Vault, config};
 
-/// Refs under this prefix record the commit that each branch was last pulled to, so that a later pull can detect the user's own
-/// commits.
-pub(crate) const PULLED: &str = "refs/stratavore/pulled/";
+/// For each pulled branch, a ref under this prefix records the commit that the last pull set it to. A later pull uses the ref to
+/// detect commits that the user has added.
+pub(crate) const PULLED_REF_PREFIX: &str = "refs/stratavore/pulled/";
 
 struct Pull<'a> {
     store: Store,
     manifest: Manifest,
     checkpoint: &'a Checkpoint,
+    /// The files of the session's work tree, without those that git ignores.
     files: Vec<Entry>,
     branch: &'a str,
+    /// The message for the commit of the uncommitted work.
     message: &'a str,
     progress: Progress<'a>,
 }
@@ -34,8 +41,8 @@ struct Pull<'a> {
 type Files = BTreeMap<Vec<u8>, Entry>;
 
 impl Vault {
-    /// Sets `branch` to the session's commits, plus one commit for its uncommitted work. Changes no work tree file, index or
-    /// HEAD.
+    /// Sets `branch` to the session's commits, plus one commit for its uncommitted work. It leaves the user's work tree, index
+    /// and HEAD unchanged.
     pub fn pull(
         &self,
         checkpoint: &Checkpoint,
@@ -43,174 +50,235 @@ impl Vault {
         branch: &str,
         message: &str,
         progress: Progress<'_>,
-    ) -> Result<Pulled> {
+    ) -> Result<PulledBranch> {
         let _lock = self.lock()?;
-        let local = local(repository)?;
+        let local = find_user_repository(repository)?;
+        // Fail early if the branch name is invalid.
         local.branch_ref(branch)?;
+        // `Need::Heads` loads the files and the history of each repository's HEAD.
         let (store, manifest) = self.load(checkpoint, Need::Heads)?;
-        let mut files = store.folder(&checkpoint.commit, "tree")?;
+        let mut files = store.list_folder(&checkpoint.commit, "tree")?;
+        // `carried` lists files that git ignores but that the checkpoint includes anyway. They must not enter a commit.
         files.retain(|file| {
-            !parents(&file.path).chain([&file.path[..]]).any(|name| manifest.carried.contains(name))
+            !ancestors(&file.path).chain([&file.path[..]]).any(|name| manifest.carried.contains(name))
         });
         let pull = Pull { store, manifest, checkpoint, files, branch, message, progress };
+        // The first `unsaved` entries of `left_out` are paths that the checkpoint lacks although git does not ignore them.
         let unsaved = checkpoint.left_out.iter().take(checkpoint.unsaved as usize);
         let mut notes = unsaved
-            .map(|what| format!("Not in the checkpoint: {}.", printable(what.as_bytes(), 120)))
+            .map(|what| format!("Not in the checkpoint: {}.", printable_tail(what.as_bytes(), 120)))
             .collect();
-        let commit = pull.commit(&local, b"", &mut notes)?;
+        let commit = pull.create_commit(&local, b"", &mut notes)?;
         pull.set_branch(&local, &commit)?;
-        Ok(Pulled { branch: branch.into(), commit, notes })
+        Ok(PulledBranch { branch: branch.into(), commit, notes })
     }
 }
 
 impl Pull<'_> {
-    fn state(&self, prefix: &[u8]) -> Option<(usize, &State)> {
+    /// Returns the position in the manifest and the state of the repository at `prefix`.
+    fn find_repository(&self, prefix: &[u8]) -> Option<(usize, &RepositoryState)> {
         self.manifest.repositories.iter().enumerate().find(|(_, state)| state.prefix.0 == prefix)
     }
 
     /// Creates the commit in `local` for the part of the work tree below `prefix`, and returns its id.
-    fn commit(&self, local: &Repository, prefix: &[u8], notes: &mut Vec<String>) -> Result<String> {
-        let within = self.checkpoint.line.within.as_ref().filter(|_| prefix.is_empty());
-        let state = self.state(prefix).filter(|_| within.is_none());
-        let parent = match (state, within.and_then(|within| within.head.as_ref())) {
-            (Some((number, state)), _) => self.transfer(local, number, state)?,
+    fn create_commit(&self, local: &Repository, prefix: &[u8], notes: &mut Vec<String>) -> Result<String> {
+        // `line.within` is set if the session's work tree is only a subdirectory of a repository. It holds that repository's HEAD
+        // and, in its own field `prefix`, the subdirectory's path in the repository. It does not apply to submodules.
+        let subdirectory = self.checkpoint.line.within.as_ref().filter(|_| prefix.is_empty());
+        let state = self.find_repository(prefix).filter(|_| subdirectory.is_none());
+        let parent = match (state, subdirectory.and_then(|subdirectory| subdirectory.head.as_ref())) {
+            (Some((position, state)), _) => self.copy_commits(local, position, state)?,
             (None, Some(head)) => local.resolve(&format!("{head}^{{commit}}"))?,
             (None, None) => None,
         };
         let state = state.map(|(_, state)| state);
-        let below = within.map_or(&[][..], |within| &within.prefix.0);
-        let old = parent.as_ref().map(|parent| entries(local.git("ls-tree"), parent)).transpose()?;
-        let old: Files = old.into_iter().flatten().map(|entry| (entry.path.clone(), entry)).collect();
-        let moved = |file: &Entry| {
-            Some(Entry { path: [below, file.path.strip_prefix(prefix)?].concat(), ..file.clone() })
+        let subdirectory_path = subdirectory.map_or(&[][..], |subdirectory| &subdirectory.prefix.0);
+        let parent_files =
+            parent.as_ref().map(|parent| list_tree_files(local.git("ls-tree"), parent)).transpose()?;
+        let parent_files: Files =
+            parent_files.into_iter().flatten().map(|entry| (entry.path.clone(), entry)).collect();
+        let with_repository_path = |file: &Entry| {
+            Some(Entry {
+                path: [subdirectory_path, file.path.strip_prefix(prefix)?].concat(),
+                ..file.clone()
+            })
         };
-        let mut new: Files =
-            self.files.iter().filter_map(moved).map(|entry| (entry.path.clone(), entry)).collect();
-        if within.is_some() {
-            // The session ran in a subdirectory, so it has not applied the ignore rules of the directories above.
-            let added =
-                new.keys().filter(|name| !old.contains_key(*name)).map(|name| [b"./", &name[..]].concat());
+        let mut new_files: Files = self
+            .files
+            .iter()
+            .filter_map(with_repository_path)
+            .map(|entry| (entry.path.clone(), entry))
+            .collect();
+        if subdirectory.is_some() {
+            // The session ran in a subdirectory, so the checkpoint was taken without the ignore rules of the directories above.
+            // Drop the added files that `local` ignores.
+            let added = new_files
+                .keys()
+                .filter(|name| !parent_files.contains_key(*name))
+                .map(|name| [b"./", &name[..]].concat());
             let ignored = local
                 .query("check-ignore --no-index -z --stdin")
                 .with_user_config()
-                .accept(1)
-                .feed(&list(added, 0))?;
-            records(&ignored).filter_map(|name| name.get(2..)).for_each(|name| drop(new.remove(name)));
+                .accept_exit_code(1)
+                .run_with_input(&join_terminated(added, 0))?;
+            split_at_nul(&ignored)
+                .filter_map(|name| name.get(2..))
+                .for_each(|name| drop(new_files.remove(name)));
         }
-        let links = submodules(&old, state);
-        new.retain(|name, _| !parents(name).any(|parent| links.contains_key(parent)));
-        for (name, mut link) in links {
-            let Some(inner) = name.strip_prefix(below) else { continue };
-            check(&name)?;
-            link.id = self.submodule(local, &link, &[prefix, inner, b"/"].concat(), notes)?;
-            new.entry(name).or_insert(link);
+        let gitlinks = submodule_gitlinks(&parent_files, state);
+        new_files.retain(|name, _| !ancestors(name).any(|parent| gitlinks.contains_key(parent)));
+        for (name, mut gitlink) in gitlinks {
+            let Some(relative) = name.strip_prefix(subdirectory_path) else { continue };
+            check_path_allowed(&name)?;
+            gitlink.id = self.pull_submodule(local, &gitlink, &[prefix, relative, b"/"].concat(), notes)?;
+            new_files.entry(name).or_insert(gitlink);
         }
-        // Some files are absent from the checkpoint although the session did not delete them. The branch keeps those.
-        let stays = |name: &[u8]| {
-            let Some(inner) = name.strip_prefix(below) else { return true };
-            let full = [prefix, inner].concat();
+        // Some files are absent from the checkpoint although the session did not delete them: those outside its subdirectory,
+        // those with git's `skip-worktree` flag (`skipped`), and those whose content was left out (`withheld`). The branch keeps
+        // them.
+        let must_keep = |name: &[u8]| {
+            let Some(relative) = name.strip_prefix(subdirectory_path) else { return true };
+            let session_path = [prefix, relative].concat();
             state.is_some_and(|state| state.index.skipped.contains(name))
-                || parents(&full).chain([&full[..]]).any(|name| self.manifest.withheld.contains(name))
+                || ancestors(&session_path)
+                    .chain([&session_path[..]])
+                    .any(|name| self.manifest.withheld.contains(name))
         };
-        let gone = old.keys().filter(|name| !new.contains_key(*name) && !stays(name));
-        let mut direct: Vec<_> = gone.map(|name| local.format.removal(name)).collect();
-        let changed = new.into_values().filter(|entry| old.get(&entry.path) != Some(entry));
-        let (links, files): (Vec<_>, Vec<_>) = changed.partition(|entry| entry.kind == SUBMODULE);
-        direct.extend(
-            links.iter().map(|link| [format!("160000 {}\t", link.id).as_bytes(), &link.path].concat()),
+        let deleted = parent_files.keys().filter(|name| !new_files.contains_key(*name) && !must_keep(name));
+        let mut index_records: Vec<_> = deleted.map(|name| local.format.removal_record(name)).collect();
+        let changed = new_files.into_values().filter(|entry| parent_files.get(&entry.path) != Some(entry));
+        let (gitlinks, files): (Vec<_>, Vec<_>) = changed.partition(|entry| entry.mode == SUBMODULE_MODE);
+        index_records.extend(
+            gitlinks
+                .iter()
+                .map(|gitlink| [format!("160000 {}\t", gitlink.id).as_bytes(), &gitlink.path].concat()),
         );
-        let tree =
-            self.tree(local, parent.as_deref(), &direct, &files, state.is_some_and(|state| state.lfs))?;
+        let tree = self.write_tree(
+            local,
+            parent.as_deref(),
+            &index_records,
+            &files,
+            state.is_some_and(|state| state.lfs),
+        )?;
         self.commit_tree(local, &tree, parent)
     }
 
     /// Copies the session's commits into `local`, and returns the session's HEAD.
-    fn transfer(&self, local: &Repository, number: usize, state: &State) -> Result<Option<String>> {
+    fn copy_commits(
+        &self,
+        local: &Repository,
+        position: usize,
+        state: &RepositoryState,
+    ) -> Result<Option<String>> {
         if state.lfs {
-            copy_lfs(&self.store, self.checkpoint, number, local)?;
+            copy_lfs(&self.store, self.checkpoint, position, local)?;
         }
         let Some(head) = &state.head else { return Ok(None) };
         if state.format != local.format {
-            return Err(Error::Format { format: state.format.name() });
+            return Err(Error::ObjectFormatMismatch { format: state.format.name() });
         }
-        let (store, objects) = (objects_of(&self.store, self.checkpoint, number, state)?, local.objects());
-        store.borrow(&objects)?;
-        let known = local.query("for-each-ref --format=%(objectname)").line()?;
-        let known: Vec<_> = known.lines().map(str::to_owned).collect();
-        let had = store.existing(&state.reach.shallow, Some(&objects))?;
-        let mut shallow = local.shallow();
-        let new_ends = state.reach.shallow.iter().filter(|id| !had.contains(*id));
-        shallow.extend(new_ends.clone().cloned());
-        let reach =
-            Reach { tips: vec![head.clone()], shallow, partial: state.reach.partial && local.is_partial() };
-        store.export(&reach, &known, &objects)?;
-        let ends = store.existing(new_ends, Some(&objects))?;
-        if !ends.is_empty() {
-            // Mark these commits as shallow. Otherwise git would look for their parents and report the repository as broken.
+        let (store, local_objects) =
+            (repository_objects(&self.store, self.checkpoint, position, state)?, local.objects_dir());
+        store.add_alternate(&local_objects)?;
+        let local_tips = local.query("for-each-ref --format=%(objectname)").run_to_string()?;
+        let local_tips: Vec<_> = local_tips.lines().map(str::to_owned).collect();
+        // `reach.shallow` lists the commits at which the session's history is cut off, if its repository is a shallow clone.
+        let already_local = store.existing_ids(&state.reach.shallow, Some(&local_objects))?;
+        let mut shallow = local.shallow_commits();
+        let new_shallow = state.reach.shallow.iter().filter(|id| !already_local.contains(*id));
+        shallow.extend(new_shallow.clone().cloned());
+        // Copy all objects that are reachable from the session's HEAD, except those that the user's refs already reach.
+        let reach = ReachableObjects {
+            tips: vec![head.clone()],
+            shallow,
+            partial: state.reach.partial && local.is_partial_clone(),
+        };
+        store.export_pack(&reach, &local_tips, &local_objects)?;
+        let copied_shallow = store.existing_ids(new_shallow, Some(&local_objects))?;
+        if !copied_shallow.is_empty() {
+            // These commits were copied without their parents, so mark them as shallow. Otherwise git would look for the parents
+            // and report the repository as broken.
             let file = local.common_dir.join("shallow");
             let opened = fs::File::options().create(true).append(true).open(&file);
-            opened.and_then(|mut file| file.write_all(&list(ends, b'\n'))).at(&file)?;
+            opened
+                .and_then(|mut file| file.write_all(&join_terminated(copied_shallow, b'\n')))
+                .with_path(&file)?;
         }
         Ok(Some(head.clone()))
     }
 
-    /// Pulls the work in a submodule to a branch of the same name there. Returns the commit that the outer repository should
-    /// point to.
-    fn submodule(
+    /// Pulls the session's work in a submodule to the branch `self.branch` in the user's copy of that submodule. `gitlink` is the
+    /// submodule's entry in the outer repository. Returns the commit that the entry should point to.
+    fn pull_submodule(
         &self,
         local: &Repository,
-        link: &Entry,
+        gitlink: &Entry,
         prefix: &[u8],
         notes: &mut Vec<String>,
     ) -> Result<String> {
-        let Some((_, state)) = self.state(prefix) else { return Ok(link.id.clone()) };
-        let dir = local.top.join(path(&link.path));
-        let inside = dir.canonicalize().is_ok_and(|real| real == dir);
-        let Some(inner) = inside.then(|| Repository::at(&dir)).transpose()?.flatten() else {
-            let name = printable(prefix, 80);
-            notes.push(format!("The submodule {name} is not checked out here; to fetch its changes, check it out and pull again."));
-            return Ok(state.head.as_ref().unwrap_or(&link.id).clone());
+        let Some((_, state)) = self.find_repository(prefix) else { return Ok(gitlink.id.clone()) };
+        let dir = local.top.join(bytes_to_path(&gitlink.path));
+        let exists_without_symlinks = dir.canonicalize().is_ok_and(|real| real == dir);
+        let Some(submodule) =
+            exists_without_symlinks.then(|| Repository::open_work_tree(&dir)).transpose()?.flatten()
+        else {
+            let name = printable_tail(prefix, 80);
+            notes.push(format!(
+                "The submodule {name} is not checked out here; to fetch its changes, check it out and pull again."
+            ));
+            return Ok(state.head.as_ref().unwrap_or(&gitlink.id).clone());
         };
-        let commit = self.commit(&inner, prefix, notes)?;
-        if inner.resolve("HEAD")?.as_ref() != Some(&commit) {
-            self.set_branch(&inner, &commit)?;
+        let commit = self.create_commit(&submodule, prefix, notes)?;
+        if submodule.resolve("HEAD")?.as_ref() != Some(&commit) {
+            self.set_branch(&submodule, &commit)?;
         }
         Ok(commit)
     }
 
-    /// Writes the tree of `parent` with `direct` (records for `update-index --index-info`) and `files` applied. Only `files` are
-    /// written to a temporary work tree; git finds the other `.gitattributes` files in the index.
-    fn tree(
+    /// Writes a git tree, and returns its id. It starts from the tree of `parent`, applies `index_records` (input for
+    /// `update-index --index-info`), and adds `files`.
+    ///
+    /// Only `files` are written to a temporary work tree. Git still applies every `.gitattributes` file, since it reads those
+    /// that are missing there from the index.
+    fn write_tree(
         &self,
         local: &Repository,
         parent: Option<&str>,
-        direct: &[Vec<u8>],
+        index_records: &[Vec<u8>],
         files: &[Entry],
         lfs: bool,
     ) -> Result<String> {
-        let scratch = tempfile::tempdir_in(&self.store.scratch).at(&self.store.scratch)?;
+        let scratch = tempfile::tempdir_in(&self.store.scratch).with_path(&self.store.scratch)?;
         let dir = scratch.path().join("tree");
-        fs::create_dir(&dir).at(&dir)?;
-        TreeWriter::fresh(&dir).fill(&self.store, files, &TreeMetadata::plain(), self.progress)?;
-        let theirs = config::read(local.query("config").with_user_config())?;
-        let git = |words| {
+        fs::create_dir(&dir).with_path(&dir)?;
+        TreeWriter::for_private_directory(&dir).write_entries(
+            &self.store,
+            files,
+            &TreeMetadata::with_default_permissions(),
+            self.progress,
+        )?;
+        let user_config = config::read(local.query("config").with_user_config())?;
+        let git = |arguments| {
             let git = local
-                .git_in(&dir, words)
+                .git_in(&dir, arguments)
                 .with_user_config()
                 .env("GIT_INDEX_FILE", scratch.path().join("index"));
-            // Every call needs the filters: any command that writes the index may run them on files modified in the same second.
-            with_filters(git, local, &theirs, lfs)
-                .set("core.sparseCheckout", "false")
-                .set("core.safecrlf", "false")
-                .set("core.ignoreStat", "false")
+            // Every git command here needs the filters, not only the one that adds files. Whenever git writes the index, it can
+            // run the filters again on files that were modified in the same second as the index.
+            with_filters(git, local, &user_config, lfs)
+                .with_config("core.sparseCheckout", "false")
+                .with_config("core.safecrlf", "false")
+                .with_config("core.ignoreStat", "false")
         };
         git("read-tree").args([parent.unwrap_or("--empty")]).run()?;
-        git("update-index -z --index-info").feed(&list(direct, 0))?;
+        git("update-index -z --index-info").run_with_input(&join_terminated(index_records, 0))?;
         let add = git("update-index --add --replace -z --stdin");
-        add.feed(&list(files.iter().map(|file| &file.path), 0))?;
-        git("write-tree").args(local.is_partial().then_some("--missing-ok")).line()
+        add.run_with_input(&join_terminated(files.iter().map(|file| &file.path), 0))?;
+        git("write-tree").args(local.is_partial_clone().then_some("--missing-ok")).run_to_string()
     }
 
+    /// Returns a commit with this tree. If `parent` has the tree, it is reused. So is the last pulled commit, if it has the same
+    /// tree and parent. Otherwise a new commit is created.
     fn commit_tree(&self, local: &Repository, tree: &str, parent: Option<String>) -> Result<String> {
         let has_tree = |commit: &str| {
             Ok::<_, Error>(local.resolve(&format!("{commit}^{{tree}}"))?.as_deref() == Some(tree))
@@ -220,7 +288,7 @@ impl Pull<'_> {
         {
             return Ok(parent.clone());
         }
-        if let Some(last) = local.resolve(&format!("{PULLED}{}", self.branch))?
+        if let Some(last) = local.resolve(&format!("{PULLED_REF_PREFIX}{}", self.branch))?
             && has_tree(&last)?
             && local.resolve(&format!("{last}^"))? == parent
         {
@@ -229,62 +297,77 @@ impl Pull<'_> {
         let mut git = local.git("commit-tree --no-gpg-sign").with_user_config();
         if ["var GIT_AUTHOR_IDENT", "var GIT_COMMITTER_IDENT"]
             .iter()
-            .any(|words| local.query(words).with_user_config().run().is_err())
+            .any(|arguments| local.query(arguments).with_user_config().run().is_err())
         {
-            git = git.set("user.name", "Stratavore").set("user.email", "stratavore@localhost");
+            git =
+                git.with_config("user.name", "Stratavore").with_config("user.email", "stratavore@localhost");
         }
         let git = git.args(parent.iter().flat_map(|parent| ["-p", parent])).args([tree]);
-        Ok(text(git.feed(&list([self.message.trim_end()], b'\n'))?.trim_ascii_end()))
+        Ok(lossy_string(
+            git.run_with_input(&join_terminated([self.message.trim_end()], b'\n'))?.trim_ascii_end(),
+        ))
     }
 
     fn set_branch(&self, local: &Repository, commit: &str) -> Result<()> {
-        let (name, mark) = (local.branch_ref(self.branch)?, format!("{PULLED}{}", self.branch));
-        let refused = |why| Err(Error::Branch { branch: self.branch.into(), why });
-        let order = match local.resolve(&name)? {
+        let (name, pulled_ref) =
+            (local.branch_ref(self.branch)?, format!("{PULLED_REF_PREFIX}{}", self.branch));
+        let refuse = |why| Err(Error::CannotSetBranch { branch: self.branch.into(), why });
+        let branch_update = match local.resolve(&name)? {
             None => format!("create {name} {commit}\n"),
-            Some(now) if now == commit => return Ok(()),
-            Some(now) => {
-                let trees = local.query("worktree list --porcelain -z").run()?;
-                if records(&trees).any(|line| line.strip_prefix(b"branch ") == Some(name.as_bytes())) {
-                    return refused("it is checked out, and pulling changes no files");
+            Some(current) if current == commit => return Ok(()),
+            Some(current) => {
+                let worktrees = local.query("worktree list --porcelain -z").run()?;
+                if split_at_nul(&worktrees).any(|line| line.strip_prefix(b"branch ") == Some(name.as_bytes()))
+                {
+                    return refuse("it is checked out, and a pull does not update checked-out files");
                 }
-                let ours = local.resolve(&mark)?;
-                if !local.git("rev-list -1").args([&now, "--not", commit]).args(ours).line()?.is_empty() {
-                    return refused("it has commits that did not come from the session");
+                let last_pulled = local.resolve(&pulled_ref)?;
+                if !local
+                    .git("rev-list -1")
+                    .args([&current, "--not", commit])
+                    .args(last_pulled)
+                    .run_to_string()?
+                    .is_empty()
+                {
+                    return refuse("it has commits that did not come from the session");
                 }
-                format!("update {name} {commit} {now}\n")
+                format!("update {name} {commit} {current}\n")
             }
         };
         let git = local.git("update-ref --stdin -m").args(["stratavore pull"]).with_user_config();
-        git.feed(format!("{order}update {mark} {commit}\n").as_bytes()).map(drop)
+        git.run_with_input(format!("{branch_update}update {pulled_ref} {commit}\n").as_bytes()).map(drop)
     }
 }
 
-/// The submodules in the session's index.
-fn submodules(committed: &Files, state: Option<&State>) -> Files {
-    let links = committed.values().filter(|entry| entry.kind == SUBMODULE);
-    let mut links: Files = links.map(|entry| (entry.path.clone(), entry.clone())).collect();
+/// Returns the gitlinks (entries for submodules) in the session's index: those in `committed`, with the staged changes applied.
+fn submodule_gitlinks(committed: &Files, state: Option<&RepositoryState>) -> Files {
+    let gitlinks = committed.values().filter(|entry| entry.mode == SUBMODULE_MODE);
+    let mut gitlinks: Files = gitlinks.map(|entry| (entry.path.clone(), entry.clone())).collect();
     for (name, versions) in state.iter().flat_map(|state| &state.index.staged) {
-        links.remove(&name.0);
-        if let Some((kind, id, _)) = versions.iter().rfind(|version| version.0 == SUBMODULE) {
-            links.insert(name.0.clone(), Entry { path: name.0.clone(), kind: *kind, id: id.clone() });
+        gitlinks.remove(&name.0);
+        if let Some((kind, id, _)) = versions.iter().rfind(|(kind, ..)| *kind == SUBMODULE_MODE) {
+            gitlinks.insert(name.0.clone(), Entry { path: name.0.clone(), mode: *kind, id: id.clone() });
         }
     }
-    links
+    gitlinks
 }
 
-/// Makes the user's clean filters run in the user's own work tree. A filter like `./tools/clean` must not run the session's file.
-fn with_filters(mut git: Git, local: &Repository, theirs: &config::Config, lfs: bool) -> Git {
-    for (key, command) in theirs {
+/// Configures `git` so that the user's `clean` filters run in the user's own work tree, and not in the temporary one. Otherwise a
+/// filter command such as `./tools/clean` would run a script that the session wrote.
+fn with_filters(mut git: Git, local: &Repository, user_config: &config::Config, lfs: bool) -> Git {
+    for (key, command) in user_config {
         if key.starts_with("filter.") && (key.ends_with(".clean") || key.ends_with(".process")) {
-            // Git-lfs opens the filtered file itself, so it must stay in the temporary work tree.
-            let stays = command.is_empty() || command.starts_with("git-lfs ");
-            let enter = "cd \"$STRATAVORE_TOP\" || exit; export GIT_WORK_TREE=\"$PWD\"; ";
-            git = git.set(key, [if stays { "" } else { enter }, command].concat());
+            // Git-lfs opens the filtered file itself, so git-lfs must run in the temporary work tree.
+            let runs_in_temporary_tree = command.is_empty() || command.starts_with("git-lfs ");
+            let enter_user_tree = "cd \"$STRATAVORE_TOP\" || exit; export GIT_WORK_TREE=\"$PWD\"; ";
+            git = git.with_config(
+                key,
+                [if runs_in_temporary_tree { "" } else { enter_user_tree }, command].concat(),
+            );
         }
     }
-    if lfs && config::get(theirs, "filter.lfs.clean").is_none() {
-        git = config::LFS.iter().fold(git, |git, (key, value)| git.set(key, value));
+    if lfs && config::get(user_config, "filter.lfs.clean").is_none() {
+        git = config::LFS_FILTER_ENTRIES.iter().fold(git, |git, (key, value)| git.with_config(key, value));
     }
     git.env("STRATAVORE_TOP", &local.top)
 }

@@ -1,6 +1,11 @@
-//! Writes a checkpoint (a session's files and git state at one moment) back to disk: into a new directory when the session
-//! resumes, or over the existing files when it is rewound. The objects come from the [`Vault`], the session's private git
-//! directory.
+//! Writes a checkpoint back to disk. A checkpoint holds the files and git repositories of a coding agent's session at one moment.
+//! It is written into a new directory when the session resumes, or over the existing files when the session is rewound to an
+//! earlier checkpoint.
+//!
+//! The data comes from the [`Vault`], the session's private storage for git objects. The vault has one [`Store`] (a git
+//! directory) for each object format, SHA-1 or SHA-256. A checkpoint is a commit in a store, and its manifest describes what git
+//! does not record, such as permissions. The commit has the folders `tree` (the session's work tree) and `agent` (the coding
+//! agent's own files). The manifest has a field of the same name for each.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Permissions};
@@ -8,13 +13,13 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::error::{At, Result};
-use crate::git::{is_id, path, text};
+use crate::error::{Result, WithPath};
+use crate::git::{bytes_to_path, is_object_id, lossy_string};
 use crate::manifest::{DIRECTORY, LINK, TreeMetadata};
-use crate::place::{TreeWriter, atomically, check, parents};
 use crate::repository::Repository;
-use crate::state::State;
+use crate::state::RepositoryState;
 use crate::store::{Entry, Store};
+use crate::tree_writer::{TreeWriter, ancestors, check_path_allowed, create_directory_atomically};
 use crate::vault::Need;
 use crate::{Checkpoint, Progress, Vault, config};
 
@@ -23,126 +28,178 @@ impl Vault {
     /// and does not depend on the vault afterwards.
     pub fn restore(&self, checkpoint: &Checkpoint, tree: &Path, progress: Progress<'_>) -> Result<()> {
         let _lock = self.lock()?;
-        atomically(tree, |dir| {
+        create_directory_atomically(tree, |dir| {
             let (store, manifest) = self.load(checkpoint, Need::Everything)?;
-            let mut place = TreeWriter::fresh(dir);
-            place.fill(&store, &store.folder(&checkpoint.commit, "tree")?, &manifest.tree, progress)?;
-            for (number, state) in manifest.repositories.iter().enumerate() {
-                let repository =
-                    state.create(&place.top(&state.prefix.0)?, &config::for_other_machine(&state.config))?;
-                objects_of(&store, checkpoint, number, state)?.export(
+            let mut writer = TreeWriter::for_private_directory(dir);
+            writer.write_entries(
+                &store,
+                &store.list_folder(&checkpoint.commit, "tree")?,
+                &manifest.tree,
+                progress,
+            )?;
+            for (repository_number, state) in manifest.repositories.iter().enumerate() {
+                // `prefix` is the repository's path in the work tree. `for_other_machine` keeps only the git settings that are
+                // safe to accept from the machine that took the checkpoint.
+                let repository = state.create_repository(
+                    &writer.create_repository_root(&state.prefix.0)?,
+                    &config::for_other_machine(&state.config),
+                )?;
+                // Copy the git objects that the repository needs (`reach`) into it.
+                repository_objects(&store, checkpoint, repository_number, state)?.export_pack(
                     &state.reach,
                     &[],
-                    &repository.objects(),
+                    &repository.objects_dir(),
                 )?;
                 if state.lfs {
-                    copy_lfs(&store, checkpoint, number, &repository)?;
+                    copy_lfs(&store, checkpoint, repository_number, &repository)?;
                 }
                 state.index.write(&repository, state.head.as_deref())?;
             }
-            place.finish(&manifest.tree)
+            writer.finish(&manifest.tree)
         })
     }
 
-    /// Restores the agent program's own files. Files that the checkpoint does not contain are left alone.
+    /// Restores the files that the coding agent keeps for itself, such as its transcripts. Files that the checkpoint does not
+    /// contain are left alone.
     pub fn restore_agent_files(&self, checkpoint: &Checkpoint, agent_dir: &Path) -> Result<()> {
         let _lock = self.lock()?;
         let (store, manifest) = self.load(checkpoint, Need::Files)?;
-        let mut place = TreeWriter::live(agent_dir)?;
-        place.fill(&store, &store.folder(&checkpoint.commit, "agent")?, &manifest.agent, &|_| ())?;
-        place.finish(&manifest.agent)
+        let mut writer = TreeWriter::for_directory_in_use(agent_dir)?;
+        writer.write_entries(
+            &store,
+            &store.list_folder(&checkpoint.commit, "agent")?,
+            &manifest.agent,
+            &|_| (),
+        )?;
+        writer.finish(&manifest.agent)
     }
 
-    /// Changes the files in `tree` from the checkpoint `present` to the checkpoint `to`. HEAD, index and refs are unchanged, as
-    /// is any file that `present` does not contain.
-    pub fn rewind(&self, to: &Checkpoint, present: &Checkpoint, tree: &Path) -> Result<()> {
+    /// Changes the files in `tree` from the checkpoint `current` to the checkpoint `target`. Git's HEAD, index and refs are left
+    /// alone, and so is any existing file that `current` does not contain.
+    pub fn rewind(&self, target: &Checkpoint, current: &Checkpoint, tree: &Path) -> Result<()> {
         let _lock = self.lock()?;
-        let now = self.load(present, Need::Files)?.1;
-        let (store, mut then) = self.load(to, Need::Files)?;
-        let (have, want) = (store.folder(&present.commit, "tree")?, store.folder(&to.commit, "tree")?);
-        let (had_dirs, want_dirs) = (directories(&have, &now.tree), directories(&want, &then.tree));
-        let files = have.iter().chain(&want).map(|entry| &entry.path);
-        files.chain(&had_dirs).chain(&want_dirs).try_for_each(|name| check(name))?;
-        let on_disk = |name: &[u8]| tree.join(path(name)).symlink_metadata().ok();
-        let is_dir_or_absent = |name: &[u8]| on_disk(name).is_none_or(|found| found.is_dir());
-        let may_change = |name: &[u8]| {
-            let withheld = |name: &[u8]| now.withheld.contains(name) || then.withheld.contains(name);
-            !parents(name).chain([name]).any(withheld) && parents(name).all(is_dir_or_absent)
+        let current_manifest = self.load(current, Need::Files)?.1;
+        let (store, mut target_manifest) = self.load(target, Need::Files)?;
+        let (current_files, target_files) =
+            (store.list_folder(&current.commit, "tree")?, store.list_folder(&target.commit, "tree")?);
+        let (current_dirs, target_dirs) = (
+            list_directories(&current_files, &current_manifest.tree),
+            list_directories(&target_files, &target_manifest.tree),
+        );
+        let files = current_files.iter().chain(&target_files).map(|entry| &entry.path);
+        files.chain(&current_dirs).chain(&target_dirs).try_for_each(|name| check_path_allowed(name))?;
+        let metadata_on_disk = |name: &[u8]| tree.join(bytes_to_path(name)).symlink_metadata().ok();
+        let is_dir_or_absent = |name: &[u8]| metadata_on_disk(name).is_none_or(|found| found.is_dir());
+        let is_changeable = |name: &[u8]| {
+            // A path is withheld if its content was left out when the checkpoint was taken. Such a path is left alone, and so
+            // is a path below a file or a symlink.
+            let is_withheld = |name: &[u8]| {
+                current_manifest.withheld.contains(name) || target_manifest.withheld.contains(name)
+            };
+            !ancestors(name).chain([name]).any(is_withheld) && ancestors(name).all(is_dir_or_absent)
         };
-        let mut surplus: HashMap<_, _> = have.iter().map(|entry| (&entry.path, entry)).collect();
-        let pairs: Vec<_> = want.iter().map(|entry| (entry, surplus.remove(&entry.path))).collect();
-        for full in surplus.keys().filter(|name| may_change(name)).map(|name| tree.join(path(name))) {
-            match fs::remove_file(&full) {
+        let mut to_delete: HashMap<_, _> = current_files.iter().map(|entry| (&entry.path, entry)).collect();
+        // Pair each target file with its current version, if any. This leaves in `to_delete` only the files that `target` lacks.
+        let target_and_current_entries: Vec<_> =
+            target_files.iter().map(|entry| (entry, to_delete.remove(&entry.path))).collect();
+        for full_path in
+            to_delete.keys().filter(|name| is_changeable(name)).map(|name| tree.join(bytes_to_path(name)))
+        {
+            match fs::remove_file(&full_path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                other => other.at(&full)?,
+                other => other.with_path(&full_path)?,
             }
         }
-        for name in had_dirs.iter().rev().filter(|name| !want_dirs.contains(*name) && may_change(name)) {
+        for name in
+            current_dirs.iter().rev().filter(|name| !target_dirs.contains(*name) && is_changeable(name))
+        {
             // This fails, as it should, if the directory still contains ignored files or a repository.
-            fs::remove_dir(tree.join(path(name))).ok();
+            fs::remove_dir(tree.join(bytes_to_path(name))).ok();
         }
-        let same_mode = |name: &[u8], kind| now.tree.mode(name, kind) == then.tree.mode(name, kind);
-        let to_write = pairs.into_iter().filter(|(entry, before)| match before {
-            Some(before) => before != entry || !same_mode(&entry.path, entry.kind),
-            None => on_disk(&entry.path).is_none(),
+        let same_mode = |name: &[u8], kind| {
+            current_manifest.tree.permissions_of(name, kind)
+                == target_manifest.tree.permissions_of(name, kind)
+        };
+        let to_write = target_and_current_entries.into_iter().filter(|(entry, before)| match before {
+            Some(before) => before != entry || !same_mode(&entry.path, entry.mode),
+            None => metadata_on_disk(&entry.path).is_none(),
         });
         let to_write: Vec<_> =
-            to_write.map(|pair| pair.0).filter(|entry| may_change(&entry.path)).cloned().collect();
-        let changed: Vec<_> =
-            had_dirs.intersection(&want_dirs).filter(|name| !same_mode(name, DIRECTORY)).collect();
-        then.tree.empty.retain(|name| may_change(&name.0) && is_dir_or_absent(&name.0));
-        let mut place = TreeWriter::live(tree)?;
-        place.fill(&store, &to_write, &then.tree, &|_| ())?;
-        for name in changed.into_iter().rev().filter(|name| may_change(name) && is_dir_or_absent(name)) {
-            let full = tree.join(path(name));
-            fs::set_permissions(&full, Permissions::from_mode(then.tree.mode(name, DIRECTORY))).at(&full)?;
+            to_write.map(|pair| pair.0).filter(|entry| is_changeable(&entry.path)).cloned().collect();
+        let dirs_with_new_mode: Vec<_> =
+            current_dirs.intersection(&target_dirs).filter(|name| !same_mode(name, DIRECTORY)).collect();
+        // `empty` lists the empty directories to create.
+        target_manifest.tree.empty.retain(|name| is_changeable(&name.0) && is_dir_or_absent(&name.0));
+        let mut writer = TreeWriter::for_directory_in_use(tree)?;
+        writer.write_entries(&store, &to_write, &target_manifest.tree, &|_| ())?;
+        for name in
+            dirs_with_new_mode.into_iter().rev().filter(|name| is_changeable(name) && is_dir_or_absent(name))
+        {
+            let full_path = tree.join(bytes_to_path(name));
+            fs::set_permissions(
+                &full_path,
+                Permissions::from_mode(target_manifest.tree.permissions_of(name, DIRECTORY)),
+            )
+            .with_path(&full_path)?;
         }
-        place.finish(&then.tree)
+        writer.finish(&target_manifest.tree)
     }
 }
 
-fn directories(files: &[Entry], shape: &TreeMetadata) -> BTreeSet<Vec<u8>> {
-    let above = files.iter().flat_map(|entry| parents(&entry.path));
-    above.chain(shape.empty.iter().map(AsRef::as_ref)).map(<[u8]>::to_vec).collect()
+/// Returns all directories that contain one of `files`, and the empty directories in `metadata`.
+fn list_directories(files: &[Entry], metadata: &TreeMetadata) -> BTreeSet<Vec<u8>> {
+    let parent_dirs = files.iter().flat_map(|entry| ancestors(&entry.path));
+    parent_dirs.chain(metadata.empty.iter().map(AsRef::as_ref)).map(<[u8]>::to_vec).collect()
 }
 
-/// Returns the git directory with the objects of the checkpoint's repository `number`. If that repository uses another hash
-/// function than the checkpoint, its objects are unpacked first.
-pub(crate) fn objects_of(
+/// Returns the store that holds the objects of one of the checkpoint's repositories. `repository_number` is its position in the
+/// manifest. If the repository's object format differs from the checkpoint's, the checkpoint holds the objects as a pack file
+/// in its folder `foreign`. That file is first imported into the store for the repository's format.
+pub(crate) fn repository_objects(
     store: &Store,
     checkpoint: &Checkpoint,
-    number: usize,
-    state: &State,
+    repository_number: usize,
+    state: &RepositoryState,
 ) -> Result<Store> {
-    let theirs = store.sibling(state.format)?;
+    let repository_store = store.for_object_format(state.format)?;
     if state.format != store.format {
-        let file = store.temporary(b"")?;
+        let file = store.create_temporary_file(b"")?;
         store
             .git("cat-file blob")
-            .args([format!("{}:foreign/{number}", checkpoint.commit)])
-            .appending(&file)?
+            .args([format!("{}:foreign/{repository_number}", checkpoint.commit)])
+            .append_stdout_to(&file)?
             .run()?;
-        theirs.git("index-pack --stdin").reading(&file)?.run()?;
+        repository_store.git("index-pack --stdin").stdin_from(&file)?.run()?;
     }
-    Ok(theirs)
+    Ok(repository_store)
 }
 
+/// Whether a file can be a Git LFS object: its git mode `kind` is not that of a symlink, and its path is `ab/cd/ID`, where the
+/// object id `ID` starts with `abcd`.
 pub(crate) fn is_lfs_object(name: &[u8], kind: u32) -> bool {
-    let name = text(name);
+    let name = lossy_string(name);
     kind != LINK
-        && name.get(6..).is_some_and(|id| is_id(id) && name == format!("{}/{}/{id}", &id[..2], &id[2..4]))
+        && name
+            .get(6..)
+            .is_some_and(|id| is_object_id(id) && name == format!("{}/{}/{id}", &id[..2], &id[2..4]))
 }
 
-/// Adds the objects of git-lfs that `repository` lacks.
+/// Copies into `repository` the Git LFS objects of the checkpoint that it lacks.
 pub(crate) fn copy_lfs(
     store: &Store,
     checkpoint: &Checkpoint,
-    number: usize,
+    repository_number: usize,
     repository: &Repository,
 ) -> Result<()> {
-    let dir = repository.lfs_objects();
-    let mut objects = store.folder(&checkpoint.commit, &format!("lfs/{number}"))?;
-    objects
-        .retain(|object| is_lfs_object(&object.path, object.kind) && !dir.join(path(&object.path)).exists());
-    TreeWriter::live(&dir)?.fill(store, &objects, &TreeMetadata::plain(), &|_| ())
+    let dir = repository.lfs_objects_dir();
+    let mut objects = store.list_folder(&checkpoint.commit, &format!("lfs/{repository_number}"))?;
+    objects.retain(|object| {
+        is_lfs_object(&object.path, object.mode) && !dir.join(bytes_to_path(&object.path)).exists()
+    });
+    TreeWriter::for_directory_in_use(&dir)?.write_entries(
+        store,
+        &objects,
+        &TreeMetadata::with_default_permissions(),
+        &|_| (),
+    )
 }

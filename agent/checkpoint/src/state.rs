@@ -1,5 +1,8 @@
 //! The state of one git repository without its objects: HEAD, refs, index, configuration, and the files of an unfinished merge or
-//! rebase. Taking a checkpoint reads this state, and restoring one creates a new repository from it.
+//! rebase.
+//!
+//! A *checkpoint* is a snapshot of a directory tree, including the git repositories in it. Taking a checkpoint reads the state of
+//! each repository, and restoring a checkpoint creates new repositories from those states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,52 +10,60 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Reach;
+use crate::ReachableObjects;
 use crate::config::{self, Config};
-use crate::error::{At, Result, damaged};
-use crate::git::{Git, cut, is_id, list, text};
-use crate::index::{Index, Tracked};
-use crate::manifest::{FILE, Raw};
-use crate::place::TreeWriter;
+use crate::error::{Result, WithPath, damaged_error};
+use crate::git::{Git, is_object_id, join_terminated, lossy_string, split_once};
+use crate::index::{Index, TrackedPaths};
+use crate::manifest::{ByteString, FILE};
 use crate::repository::{Repository, read_regular_file};
 use crate::store::{Format, Store};
 use crate::survey::Listing;
+use crate::tree_writer::TreeWriter;
 
-/// The files and folders in `.git` that are copied and that each worktree has for itself.
-const OWN: &str = "ORIG_HEAD MERGE_HEAD MERGE_MSG MERGE_MODE MERGE_AUTOSTASH AUTO_MERGE SQUASH_MSG CHERRY_PICK_HEAD \
-    REVERT_HEAD REBASE_HEAD BISECT_LOG BISECT_START BISECT_TERMS BISECT_NAMES BISECT_EXPECTED_REV BISECT_ANCESTORS_OK \
-    BISECT_HEAD BISECT_FIRST_PARENT rebase-merge rebase-apply sequencer logs/HEAD info/sparse-checkout";
-/// The files and folders in `.git` that are copied and that all worktrees share.
-const SHARED: &str = "logs/refs/heads logs/refs/stash info/exclude info/attributes";
-pub(crate) const STASH: &[u8] = b"refs/stash";
+/// The files and folders in `.git` that a checkpoint includes and that git keeps separately for each worktree.
+const PER_WORKTREE_PATHS: &str = "ORIG_HEAD MERGE_HEAD MERGE_MSG MERGE_MODE MERGE_AUTOSTASH AUTO_MERGE SQUASH_MSG \
+    CHERRY_PICK_HEAD REVERT_HEAD REBASE_HEAD BISECT_LOG BISECT_START BISECT_TERMS BISECT_NAMES BISECT_EXPECTED_REV \
+    BISECT_ANCESTORS_OK BISECT_HEAD BISECT_FIRST_PARENT rebase-merge rebase-apply sequencer logs/HEAD info/sparse-checkout";
+/// The files and folders in `.git` that a checkpoint includes and that all worktrees share.
+const SHARED_PATHS: &str = "logs/refs/heads logs/refs/stash info/exclude info/attributes";
+pub(crate) const STASH_REF: &[u8] = b"refs/stash";
 const STASH_LOG: &[u8] = b"logs/refs/stash";
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct State {
-    /// The repository's path in the work tree: empty, or ending with a slash.
-    pub(crate) prefix: Raw,
+pub(crate) struct RepositoryState {
+    /// The repository's path in the checkpoint's directory tree. It is empty or ends with a slash.
+    pub(crate) prefix: ByteString,
+    /// The hash function of the object ids: SHA-1 or SHA-256.
     pub(crate) format: Format,
-    /// None before the first commit.
+    /// The id of the commit at HEAD, or `None` before the first commit.
     pub(crate) head: Option<String>,
-    pub(crate) refs: BTreeMap<Raw, String>,
-    /// Refs that name refs; HEAD is one unless it is detached.
-    pub(crate) symbolic: BTreeMap<Raw, Raw>,
-    /// The contents of the copied files, by their path in `.git`.
-    pub(crate) files: BTreeMap<Raw, Raw>,
+    pub(crate) refs: BTreeMap<ByteString, String>,
+    /// The symbolic refs, each with the ref that it points to. They include HEAD unless HEAD is detached.
+    pub(crate) symbolic: BTreeMap<ByteString, ByteString>,
+    /// The contents of the files under [`PER_WORKTREE_PATHS`] and [`SHARED_PATHS`], by their path in `.git`.
+    pub(crate) files: BTreeMap<ByteString, ByteString>,
     pub(crate) config: Config,
     pub(crate) index: Index,
+    /// Whether the repository uses Git LFS.
     pub(crate) lfs: bool,
-    /// The objects that the other fields refer to.
-    pub(crate) reach: Reach,
+    /// The git objects that this state needs. They are the objects that the other fields refer to (the *tips*), and everything
+    /// that is reachable from those.
+    pub(crate) reach: ReachableObjects,
 }
 
-impl State {
-    /// Reads everything but `reach.tips`, which [`Self::find_tips`] fills in.
-    pub(crate) fn read(repository: &Repository, prefix: &[u8], store: &Store) -> Result<(Self, Tracked)> {
+impl RepositoryState {
+    /// Reads the state of `repository`, except for `reach.tips`, which [`Self::find_tips`] fills in. Also returns the paths that
+    /// git tracks. `store` is the private git directory in which this machine keeps the objects of checkpoints.
+    pub(crate) fn read(
+        repository: &Repository,
+        prefix: &[u8],
+        store: &Store,
+    ) -> Result<(Self, TrackedPaths)> {
         let head = repository.resolve("HEAD")?;
         let (index, tracked) = Index::read(repository, head.as_deref(), store)?;
         let mut state = Self {
-            prefix: Raw(prefix.into()),
+            prefix: ByteString(prefix.into()),
             format: repository.format,
             head,
             refs: BTreeMap::new(),
@@ -60,35 +71,45 @@ impl State {
             files: BTreeMap::new(),
             config: config::for_other_machine(&repository.config),
             index,
-            lfs: repository.lfs_objects().is_dir()
+            lfs: repository.lfs_objects_dir().is_dir()
                 || config::get(&repository.config, "filter.lfs.clean").is_some(),
-            reach: Reach {
+            reach: ReachableObjects {
                 tips: Vec::new(),
-                shallow: repository.shallow(),
-                partial: repository.is_partial(),
+                shallow: repository.shallow_commits(),
+                partial: repository.is_partial_clone(),
             },
         };
         let refs = repository.query("for-each-ref --format=%(objectname):%(refname):%(symref)").run()?;
-        for (id, rest) in refs.split(|byte| *byte == b'\n').filter_map(|line| cut(line, b':')) {
-            match cut(rest, b':').filter(|_| !rest.starts_with(crate::pull::PULLED.as_bytes())) {
-                Some((name, b"")) => drop(state.refs.insert(Raw(name.into()), text(id))),
-                Some((name, target)) => drop(state.symbolic.insert(Raw(name.into()), Raw(target.into()))),
+        for (id, rest) in refs.split(|byte| *byte == b'\n').filter_map(|line| split_once(line, b':')) {
+            // `stratavore pull` turns a checkpoint into a branch in a user's repository. Its bookkeeping refs are left out.
+            match split_once(rest, b':')
+                .filter(|_| !rest.starts_with(crate::pull::PULLED_REF_PREFIX.as_bytes()))
+            {
+                Some((name, b"")) => drop(state.refs.insert(ByteString(name.into()), lossy_string(id))),
+                Some((name, target)) => {
+                    drop(state.symbolic.insert(ByteString(name.into()), ByteString(target.into())))
+                }
                 None => {}
             }
         }
-        if let Some(branch) = repository.query("symbolic-ref -q HEAD").accept(1).run()?.strip_suffix(b"\n") {
+        if let Some(branch) =
+            repository.query("symbolic-ref -q HEAD").accept_exit_code(1).run()?.strip_suffix(b"\n")
+        {
             state.set_branch(branch);
         }
-        for (dir, names) in [(&repository.git_dir, OWN), (&repository.common_dir, SHARED)] {
-            for file in Listing::of(dir, names.split(' ').map(Path::new)).files {
-                let Some(mut content) = read_regular_file(&dir.join(crate::git::path(&file.path))) else {
+        for (dir, names) in
+            [(&repository.git_dir, PER_WORKTREE_PATHS), (&repository.common_dir, SHARED_PATHS)]
+        {
+            for file in Listing::scan(dir, names.split(' ').map(Path::new)).files {
+                let Some(mut content) = read_regular_file(&dir.join(crate::git::bytes_to_path(&file.path)))
+                else {
                     continue;
                 };
                 if file.path.starts_with(b"logs/") {
-                    // Reflogs quote command lines such as `git pull URL`, which may contain a login.
-                    content = config::without_logins(&content);
+                    // Reflogs quote command lines such as `git pull URL`, which might contain credentials.
+                    content = config::strip_url_credentials(&content);
                 }
-                state.files.insert(Raw(file.path), Raw(content));
+                state.files.insert(ByteString(file.path), ByteString(content));
             }
         }
         if config::get(&repository.config, "extensions.refstorage") == Some("reftable") {
@@ -97,101 +118,117 @@ impl State {
         Ok((state, tracked))
     }
 
-    /// Points HEAD at `branch`, and the branch at the commit against which the index was read, even if the branch has moved
-    /// since.
+    /// Points HEAD at `branch`, and points `branch` at `self.head`. The index was read relative to `self.head`, so that commit is
+    /// used even if the branch has moved in the repository since then.
     pub(crate) fn set_branch(&mut self, branch: &[u8]) {
-        self.symbolic.insert(Raw(b"HEAD".into()), Raw(branch.into()));
+        self.symbolic.insert(ByteString(b"HEAD".into()), ByteString(branch.into()));
         self.refs.remove(branch);
-        self.refs.extend(self.head.clone().map(|head| (Raw(branch.into()), head)));
+        self.refs.extend(self.head.clone().map(|head| (ByteString(branch.into()), head)));
     }
 
-    /// With the reftable backend, special refs and the stash's log are not files, so git is asked for them.
+    /// Adds the special refs and the stash's reflog to `files`. With git's reftable backend they do not exist as files, so this
+    /// asks git for their content.
     fn read_reftable(&mut self, repository: &Repository) -> Result<()> {
         for name in ["ORIG_HEAD", "CHERRY_PICK_HEAD", "REVERT_HEAD", "REBASE_HEAD", "MERGE_AUTOSTASH"] {
-            self.files.extend(repository.resolve(name)?.map(|id| (Raw(name.into()), Raw(list([id], b'\n')))));
+            self.files.extend(
+                repository
+                    .resolve(name)?
+                    .map(|id| (ByteString(name.into()), ByteString(join_terminated([id], b'\n')))),
+            );
         }
-        if self.refs.contains_key(STASH) {
+        if self.refs.contains_key(STASH_REF) {
             let format = "--format=%H %H %gn <%ge> %ct +0000%x09%gs";
-            let log =
-                repository.query("log -g --no-show-signature").args([format, "refs/stash", "--"]).line()?;
-            self.files.insert(Raw(STASH_LOG.into()), Raw(list(log.lines().rev(), b'\n')));
+            let log = repository
+                .query("log -g --no-show-signature")
+                .args([format, "refs/stash", "--"])
+                .run_to_string()?;
+            self.files
+                .insert(ByteString(STASH_LOG.into()), ByteString(join_terminated(log.lines().rev(), b'\n')));
         }
         Ok(())
     }
 
-    /// Fills in the tips, and returns those that are history rather than uncommitted work.
-    pub(crate) fn find_tips(&mut self, repository: &Repository, store: &Store) -> Result<Reach> {
+    /// Fills in `reach.tips`, and drops the refs whose objects do not exist. Returns only the tips that belong to the committed
+    /// history. The others belong to uncommitted work: staged files, stashes, and an unfinished merge or rebase.
+    pub(crate) fn find_tips(&mut self, repository: &Repository, store: &Store) -> Result<ReachableObjects> {
         let mut history: BTreeSet<String> = self.head.iter().cloned().collect();
-        let mut work: BTreeSet<String> = self.index.blobs().map(|blob| blob.id).collect();
+        // The extra blobs are those that the index has and HEAD does not.
+        let mut uncommitted: BTreeSet<String> = self.index.extra_blobs().map(|blob| blob.id).collect();
         for (name, id) in &self.refs {
-            if name.0 == STASH { &mut work } else { &mut history }.insert(id.clone());
+            if name.0 == STASH_REF { &mut uncommitted } else { &mut history }.insert(id.clone());
         }
         for (name, content) in &self.files {
-            let is_log = name.0.starts_with(b"logs/");
-            let content = text(&content.0);
-            // The steps of a rebase or cherry-pick may name commits by abbreviated ids.
-            let words = content.lines().flat_map(|line| line.split(' ').take(if is_log { 2 } else { 3 }));
+            let is_reflog = name.0.starts_with(b"logs/");
+            let content = lossy_string(&content.0);
+            // Object ids are the first two words of a reflog line, and among the first three words of a line in the other files.
+            // The steps of a rebase or cherry-pick can have abbreviated ids.
+            let words = content.lines().flat_map(|line| line.split(' ').take(if is_reflog { 2 } else { 3 }));
             let ids =
                 words.filter(|word| word.len() >= 7 && word.bytes().all(|byte| byte.is_ascii_hexdigit()));
-            if is_log && name.0 != STASH_LOG { &mut history } else { &mut work }
+            if is_reflog && name.0 != STASH_LOG { &mut history } else { &mut uncommitted }
                 .extend(ids.map(str::to_owned));
         }
-        let tips =
-            store.sibling(self.format)?.existing(history.iter().chain(&work), Some(&repository.objects()))?;
+        let tips = store
+            .for_object_format(self.format)?
+            .existing_ids(history.iter().chain(&uncommitted), Some(&repository.objects_dir()))?;
         self.refs.retain(|_, id| tips.contains(id));
-        let history = Reach { tips: history.intersection(&tips).cloned().collect(), ..self.reach.clone() };
+        let history =
+            ReachableObjects { tips: history.intersection(&tips).cloned().collect(), ..self.reach.clone() };
         self.reach.tips = tips.into_iter().collect();
         Ok(history)
     }
 
-    /// Creates `top/.git`, without objects and index. `self` may come from another machine and is not trusted; `settings` is
-    /// trusted.
-    pub(crate) fn create(&self, top: &Path, settings: &Config) -> Result<Repository> {
-        let dir = top.join(".git");
-        fs::create_dir(&dir).at(&dir)?;
-        let mut place = TreeWriter::fresh(&dir);
+    /// Creates `root/.git`, without objects and without an index. `settings` becomes the repository's git configuration, and is
+    /// trusted. `self` might come from another machine, so it is not trusted.
+    pub(crate) fn create_repository(&self, root: &Path, settings: &Config) -> Result<Repository> {
+        let dir = root.join(".git");
+        fs::create_dir(&dir).with_path(&dir)?;
+        let mut writer = TreeWriter::for_private_directory(&dir);
         for name in ["objects/pack", "objects/info", "refs/heads", "refs/tags", "hooks", "info"] {
-            place.directory(name.as_bytes())?;
+            writer.create_directory(name.as_bytes())?;
         }
         if self.lfs {
-            place.directory(b"lfs/objects")?;
+            writer.create_directory(b"lfs/objects")?;
         }
-        let mut write = |name: &[u8], mut content: &[u8]| place.file(name, FILE, 0o644, &mut content);
-        let filters = self.lfs && Git::new(Path::new("/"), "lfs version").run().is_ok();
+        let mut write = |name: &[u8], mut content: &[u8]| writer.write_file(name, FILE, 0o644, &mut content);
+        let needs_lfs_filters = self.lfs && Git::new(Path::new("/"), "lfs version").run().is_ok();
         let entries = settings.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let rendered = config::render(entries.chain(config::LFS.into_iter().filter(|_| filters)));
-        write(b"config", [self.format.config(), "\tbare = false\n", &rendered].concat().as_bytes())?;
+        let rendered = config::render(
+            entries.chain(config::LFS_FILTER_ENTRIES.into_iter().filter(|_| needs_lfs_filters)),
+        );
+        write(b"config", [self.format.config_header(), "\tbare = false\n", &rendered].concat().as_bytes())?;
         let refs = self
             .refs
             .iter()
-            .filter(|(_, id)| is_id(id))
+            .filter(|(_, id)| is_object_id(id))
             .map(|(name, id)| [id.as_bytes(), b" ", &name.0].concat());
-        write(b"packed-refs", &list(refs, b'\n'))?;
+        write(b"packed-refs", &join_terminated(refs, b'\n'))?;
         if !self.reach.shallow.is_empty() {
-            write(b"shallow", &list(&self.reach.shallow, b'\n'))?;
+            write(b"shallow", &join_terminated(&self.reach.shallow, b'\n'))?;
         }
         if !self.symbolic.contains_key(&b"HEAD"[..]) {
-            write(b"HEAD", &list(&self.head, b'\n'))?;
+            write(b"HEAD", &join_terminated(&self.head, b'\n'))?;
         }
-        let refused = || damaged("it has a file under .git that checkpoints never include");
+        let forbidden_file_error =
+            || damaged_error("it has a file under .git that checkpoints never include");
         for (name, target) in &self.symbolic {
             if name.0 != b"HEAD" && !name.0.starts_with(b"refs/") {
-                return Err(refused());
+                return Err(forbidden_file_error());
             }
             write(&name.0, &[b"ref: ", &target.0[..], b"\n"].concat())?;
         }
         for (name, content) in &self.files {
-            if !OWN
+            if !PER_WORKTREE_PATHS
                 .split(' ')
-                .chain(SHARED.split(' '))
-                .any(|known| crate::git::path(&name.0).starts_with(known))
+                .chain(SHARED_PATHS.split(' '))
+                .any(|allowed| crate::git::bytes_to_path(&name.0).starts_with(allowed))
             {
-                return Err(refused());
+                return Err(forbidden_file_error());
             }
             write(&name.0, &content.0)?;
         }
         Ok(Repository {
-            top: top.into(),
+            top: root.into(),
             git_dir: dir.clone(),
             common_dir: dir,
             config: Config::new(),

@@ -1,7 +1,9 @@
-//! Selects the files of a work tree that go into a checkpoint, and finds the git repositories in it. This file walks the tree
-//! itself, since git reports no empty directories, permissions or files of nested repositories. The repository that contains a
-//! file decides whether it is ignored. Ignored files are left out, except "carried" ones, which match `carry` in
-//! `.stratavore.yaml`.
+//! Selects the files of a work tree that go into a checkpoint (a saved copy of the tree), and finds the git repositories in the
+//! tree. This module walks the tree itself, because git does not report empty directories, permissions, or the files of nested
+//! repositories.
+//!
+//! Whether a file is ignored is decided by the innermost repository that contains it. Ignored files are left out, except
+//! *carried* files: those that match a pattern of the `carry` setting in `.stratavore.yaml`.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
@@ -12,46 +14,48 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::error::{At, Error, Result};
-use crate::git::{Git, bytes, join_thread, list, path, records};
-use crate::index::{Index, Tracked};
-use crate::manifest::{DIRECTORY, EXECUTABLE, FILE, LINK, Raw, SUBMODULE, Within};
-use crate::place::{is_allowed, parents};
+use crate::error::{Error, Result, WithPath};
+use crate::git::{Git, bytes_to_path, join_terminated, join_thread, path_to_bytes, split_at_nul};
+use crate::index::{Index, TrackedPaths};
+use crate::manifest::{ByteString, DIRECTORY, EXECUTABLE, FILE, LINK, SUBMODULE_MODE, SubtreeLocation};
 use crate::repository::Repository;
 use crate::settings::{self, Settings};
-use crate::state::State;
+use crate::state::RepositoryState;
 use crate::store::Store;
+use crate::tree_writer::{ancestors, is_path_allowed};
 
 /// The most threads that read directories.
-const READERS: usize = 4;
-/// The fewest directories that are worth another thread.
-const DIRECTORIES_EACH_MIN: usize = 64;
+const READER_THREADS_MAX: usize = 4;
+/// With fewer directories than this, starting another thread does not pay off.
+const DIRECTORIES_PER_THREAD_MIN: usize = 64;
 
-/// Why something is left out; the most surprising first.
+/// Why a path is left out of the checkpoint. Reports are sorted in this order, so the reasons that a user least expects come
+/// first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LeftOutReason {
     Secret,
-    Large,
+    TooLarge,
     Unreadable,
-    Name,
-    Broken,
-    Settings,
-    Above,
-    Special,
+    ForbiddenName,
+    BrokenRepository,
+    InvalidSettings,
+    RepositoryAboveTree,
+    SpecialFile,
     Ignored,
 }
 
 impl LeftOutReason {
-    pub(crate) fn words(self) -> &'static str {
+    /// The text that is shown in parentheses after the path.
+    pub(crate) fn description(self) -> &'static str {
         match self {
             Self::Secret => "holds a secret",
-            Self::Large => "over 50 MB",
+            Self::TooLarge => "over 50 MB",
             Self::Unreadable => "unreadable",
-            Self::Name => "git refuses the name",
-            Self::Broken => "no usable repository",
-            Self::Settings => "invalid, so nothing is carried",
-            Self::Above => "the repository lies above the tree",
-            Self::Special => "no plain file",
+            Self::ForbiddenName => "git refuses the name",
+            Self::BrokenRepository => "no usable repository",
+            Self::InvalidSettings => "invalid, so no ignored files are saved",
+            Self::RepositoryAboveTree => "the repository is in a parent directory",
+            Self::SpecialFile => "no plain file",
             Self::Ignored => "ignored",
         }
     }
@@ -60,17 +64,17 @@ impl LeftOutReason {
 /// A file, link or directory on the disk.
 pub(crate) struct DiskEntry {
     pub(crate) path: Vec<u8>,
-    /// The git file mode, which gives the type.
+    /// The entry's type, as a git file mode such as `FILE` or `DIRECTORY`.
     pub(crate) kind: u32,
-    /// The permission bits.
+    /// The Unix permission bits.
     pub(crate) mode: u32,
     pub(crate) size: u64,
-    /// A digest of path, times, inode and size, which changes with the content. `None` if the file was written so recently that
-    /// the next write could get the same timestamp.
+    /// A hash of the path, times, inode and size, which shows whether the file has changed. It is `None` if the file was written
+    /// so recently that the next write could get the same timestamp.
     pub(crate) stamp: Option<u64>,
     /// The git file mode and object id in HEAD.
     pub(crate) committed: Option<(u32, String)>,
-    /// The object id. Empty until the file is hashed.
+    /// The git object id. It is empty until the file's content has been hashed.
     pub(crate) id: String,
 }
 
@@ -87,43 +91,46 @@ pub(crate) struct Listing {
     pub(crate) files: Vec<DiskEntry>,
     pub(crate) directories: Vec<DiskEntry>,
     pub(crate) left_out: BTreeSet<(LeftOutReason, Vec<u8>)>,
-    began_ms: i64,
-    /// Directories that were read before the walk reached them, by path. Each value has all the directory's children in `files`.
-    ahead: HashMap<Vec<u8>, Self>,
+    started_at_ms: i64,
+    /// Directories that were read before the walk reached them, by path. Each value lists the directory's direct children in its
+    /// `files` field, including the subdirectories.
+    prefetched: HashMap<Vec<u8>, Self>,
 }
 
 impl Listing {
     fn new(root: &Path) -> Self {
-        let began_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as i64);
+        let started_at_ms =
+            SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as i64);
         Self {
             root: root.into(),
             files: Vec::new(),
             directories: Vec::new(),
             left_out: BTreeSet::new(),
-            began_ms,
-            ahead: HashMap::new(),
+            started_at_ms,
+            prefetched: HashMap::new(),
         }
     }
 
-    /// Lists these files and folders recursively, without applying ignore rules. An empty name means the root.
-    pub(crate) fn of<'a>(root: &Path, names: impl IntoIterator<Item = &'a Path>) -> Self {
-        let (mut listing, mut open) = (Self::new(root), Vec::new());
+    /// Lists the given files and directories recursively, without applying ignore rules. `names` are relative to `root`, and an
+    /// empty name means `root` itself.
+    pub(crate) fn scan<'a>(root: &Path, names: impl IntoIterator<Item = &'a Path>) -> Self {
+        let (mut listing, mut unvisited) = (Self::new(root), Vec::new());
         for name in names {
             let name: PathBuf = name.components().filter(|part| *part != Component::CurDir).collect();
             if name.as_os_str().is_empty() {
-                open.extend(listing.children(b""));
+                unvisited.extend(listing.read_children(b""));
             } else if let Ok(metadata) = root.join(&name).symlink_metadata() {
-                open.extend(listing.describe(bytes(&name).into(), &metadata));
+                unvisited.extend(listing.make_entry(path_to_bytes(&name).into(), &metadata));
             }
         }
-        while let Some(found) = open.pop() {
-            if !is_allowed(&found.path) {
-                listing.left_out.insert((LeftOutReason::Name, found.path));
-            } else if found.kind == DIRECTORY {
-                open.extend(listing.children(&found.prefix()));
-                listing.directories.push(found);
+        while let Some(entry) = unvisited.pop() {
+            if !is_path_allowed(&entry.path) {
+                listing.left_out.insert((LeftOutReason::ForbiddenName, entry.path));
+            } else if entry.kind == DIRECTORY {
+                unvisited.extend(listing.read_children(&entry.prefix()));
+                listing.directories.push(entry);
             } else {
-                listing.files.push(found);
+                listing.files.push(entry);
             }
         }
         listing.sort();
@@ -135,35 +142,38 @@ impl Listing {
         self.files.dedup_by(|a, b| a.path == b.path);
     }
 
-    /// Reads these directories on several threads, since in a large tree that is the slowest step.
-    fn read_ahead(&mut self, prefixes: &[Vec<u8>]) {
+    /// Reads the given directories on several threads, because reading directories is the slowest step in a large tree. A prefix
+    /// is a directory's relative path with a trailing slash.
+    fn prefetch(&mut self, prefixes: &[Vec<u8>]) {
         let root = &self.root;
-        let one = |prefix: &Vec<u8>| {
+        let read_directory = |prefix: &Vec<u8>| {
             let mut listing = Self::new(root);
-            listing.files = listing.children(prefix);
+            listing.files = listing.read_children(prefix);
             (prefix.clone(), listing)
         };
         std::thread::scope(|scope| {
-            let parts = prefixes.chunks(prefixes.len().div_ceil(READERS).max(DIRECTORIES_EACH_MIN));
-            let threads: Vec<_> =
-                parts.map(|part| scope.spawn(move || part.iter().map(one).collect::<Vec<_>>())).collect();
-            self.ahead.extend(threads.into_iter().flat_map(join_thread));
+            let parts =
+                prefixes.chunks(prefixes.len().div_ceil(READER_THREADS_MAX).max(DIRECTORIES_PER_THREAD_MIN));
+            let threads: Vec<_> = parts
+                .map(|part| scope.spawn(move || part.iter().map(read_directory).collect::<Vec<_>>()))
+                .collect();
+            self.prefetched.extend(threads.into_iter().flat_map(join_thread));
         });
     }
 
-    fn children(&mut self, prefix: &[u8]) -> Vec<DiskEntry> {
-        if let Some(read) = self.ahead.remove(prefix) {
-            self.left_out.extend(read.left_out);
-            return read.files;
+    fn read_children(&mut self, prefix: &[u8]) -> Vec<DiskEntry> {
+        if let Some(listing) = self.prefetched.remove(prefix) {
+            self.left_out.extend(listing.left_out);
+            return listing.files;
         }
         let mut children = Vec::new();
-        let result = fs::read_dir(self.root.join(path(prefix))).and_then(|entries| {
+        let result = fs::read_dir(self.root.join(bytes_to_path(prefix))).and_then(|entries| {
             for entry in entries {
                 let entry = entry?;
                 match entry.metadata() {
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     other => children
-                        .extend(self.describe([prefix, entry.file_name().as_bytes()].concat(), &other?)),
+                        .extend(self.make_entry([prefix, entry.file_name().as_bytes()].concat(), &other?)),
                 }
             }
             Ok(())
@@ -174,26 +184,29 @@ impl Listing {
         children
     }
 
-    fn describe(&mut self, path: Vec<u8>, it: &Metadata) -> Option<DiskEntry> {
-        let kind = match it.mode() & 0o170_000 {
-            0o100_000 if it.mode() & 0o100 == 0 => FILE,
+    /// Returns `None` for a special file, such as a socket, and records that file as left out.
+    fn make_entry(&mut self, path: Vec<u8>, metadata: &Metadata) -> Option<DiskEntry> {
+        // 0o170_000 masks the file type, 0o100_000 is a regular file, and 0o100 is the owner's execute bit.
+        let kind = match metadata.mode() & 0o170_000 {
+            0o100_000 if metadata.mode() & 0o100 == 0 => FILE,
             0o100_000 => EXECUTABLE,
             kind @ (DIRECTORY | LINK) => kind,
             _ => {
-                self.left_out.insert((LeftOutReason::Special, path));
+                self.left_out.insert((LeftOutReason::SpecialFile, path));
                 return None;
             }
         };
-        let tick_ms = if it.ctime_nsec() == 0 { 2100 } else { 50 };
-        let is_old_enough =
-            it.ctime().saturating_mul(1000) < self.began_ms - tick_ms - it.ctime_nsec() / 1_000_000;
-        let times = [it.ctime(), it.ctime_nsec(), it.mtime(), it.mtime_nsec()];
-        let stamp = is_old_enough.then(|| digest((&path, times, [it.ino(), it.len()])));
+        // A timestamp without nanoseconds suggests a file system that counts in whole seconds, or in steps of two.
+        let timestamp_resolution_ms = if metadata.ctime_nsec() == 0 { 2100 } else { 50 };
+        let is_old_enough = metadata.ctime().saturating_mul(1000)
+            < self.started_at_ms - timestamp_resolution_ms - metadata.ctime_nsec() / 1_000_000;
+        let times = [metadata.ctime(), metadata.ctime_nsec(), metadata.mtime(), metadata.mtime_nsec()];
+        let stamp = is_old_enough.then(|| digest((&path, times, [metadata.ino(), metadata.len()])));
         Some(DiskEntry {
             path,
             kind,
-            mode: it.mode() & 0o777,
-            size: it.len(),
+            mode: metadata.mode() & 0o777,
+            size: metadata.len(),
             stamp,
             committed: None,
             id: String::new(),
@@ -202,6 +215,7 @@ impl Listing {
 }
 
 impl DiskEntry {
+    /// The path, with a trailing slash if this is a directory.
     fn prefix(&self) -> Vec<u8> {
         [&self.path[..], if self.kind == DIRECTORY { b"/" } else { b"" }].concat()
     }
@@ -210,93 +224,125 @@ impl DiskEntry {
 /// A work tree and the repositories in it.
 pub(crate) struct Survey {
     pub(crate) listing: Listing,
-    pub(crate) repositories: Vec<(Repository, State)>,
-    pub(crate) carried: BTreeSet<Raw>,
-    pub(crate) within: Option<Within>,
-    carry: Vec<String>,
+    pub(crate) repositories: Vec<(Repository, RepositoryState)>,
+    /// The paths that are included although they are ignored.
+    pub(crate) carried: BTreeSet<ByteString>,
+    /// The tree's location in an enclosing repository. It is set only if that repository tracks files in the tree.
+    pub(crate) within: Option<SubtreeLocation>,
+    carry_patterns: Vec<String>,
 }
 
 /// The part of the tree that belongs to one repository, or to none.
 struct Region<'a> {
+    /// The region's path in the tree: empty, or ending with a slash.
     prefix: Vec<u8>,
     dir: PathBuf,
     repository: Option<Repository>,
+    /// The bare git repository that holds the checkpoints.
     store: &'a Store,
 }
 
 impl Region<'_> {
-    fn query(&self, words: &str) -> Git {
-        let (git_dir, top) =
-            self.repository.as_ref().map_or((&self.store.dir, &self.dir), |it| (&it.git_dir, &it.top));
-        // These queries do not need the index, so git is pointed at one that does not exist.
-        let git = Git::new(&self.dir, words).env("GIT_INDEX_FILE", self.store.scratch.join("no-index"));
+    /// Builds a read-only git command for this region. If the region has no repository, `store` serves as the git directory.
+    fn git_query(&self, arguments: &str) -> Git {
+        let (git_dir, top) = self
+            .repository
+            .as_ref()
+            .map_or((&self.store.dir, &self.dir), |repository| (&repository.git_dir, &repository.top));
+        // These queries do not need git's index, so git is pointed at an index file that does not exist.
+        let git = Git::new(&self.dir, arguments).env("GIT_INDEX_FILE", self.store.scratch.join("no-index"));
         git.with_user_config().with_short_timeout().env("GIT_DIR", git_dir).env("GIT_WORK_TREE", top)
     }
 
-    fn ignored<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> Result<HashSet<Vec<u8>>> {
+    fn find_ignored<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> Result<HashSet<Vec<u8>>> {
         // The leading `./` keeps git from reading a name that starts with a colon as pathspec magic.
-        let input = list(names.map(|name| [b"./", name].concat()), 0);
+        let input = join_terminated(names.map(|name| [b"./", name].concat()), 0);
         if input.is_empty() {
             return Ok(HashSet::new());
         }
-        let output = self.query("check-ignore --no-index -z --stdin").accept(1).feed(&input)?;
-        Ok(records(&output).filter_map(|name| name.get(2..)).map(<[u8]>::to_vec).collect())
+        let output = self
+            .git_query("check-ignore --no-index -z --stdin")
+            .accept_exit_code(1)
+            .run_with_input(&input)?;
+        Ok(split_at_nul(&output).filter_map(|name| name.get(2..)).map(<[u8]>::to_vec).collect())
     }
 
-    /// The files that match the `carry` patterns, and their ancestor directories.
-    fn carried(&self, patterns: &[String]) -> Result<HashSet<Vec<u8>>> {
-        let here = |pattern: &String| {
+    /// Returns the files that match the `carry` patterns, and their ancestor directories.
+    fn find_carried(&self, patterns: &[String]) -> Result<HashSet<Vec<u8>>> {
+        // Patterns are relative to the tree. One applies to this region if it starts with `**/` or with the region's prefix.
+        let to_region_pathspec = |pattern: &String| {
             let pattern = pattern.trim_start_matches("./").as_bytes();
             let rest =
                 if pattern.starts_with(b"**/") { pattern } else { pattern.strip_prefix(&self.prefix[..])? };
-            Some(path(&[b":(glob)", rest].concat()).to_owned())
+            Some(bytes_to_path(&[b":(glob)", rest].concat()).to_owned())
         };
-        let patterns: Vec<_> = patterns.iter().filter_map(here).collect();
+        let patterns: Vec<_> = patterns.iter().filter_map(to_region_pathspec).collect();
         let output = if patterns.is_empty() {
             Vec::new()
         } else {
-            self.query("ls-files -zo --").args(patterns).run()?
+            self.git_query("ls-files -zo --").args(patterns).run()?
         };
-        Ok(records(&output).flat_map(|name| parents(name).chain([name])).map(<[u8]>::to_vec).collect())
+        Ok(split_at_nul(&output).flat_map(|name| ancestors(name).chain([name])).map(<[u8]>::to_vec).collect())
     }
 }
 
 impl Survey {
-    /// `tree` must be a canonical path, and `around` the repository that contains it. Without a repository, the files in
-    /// `tracked` are never treated as ignored.
-    pub(crate) fn of(
+    /// Walks `tree`, which must be a canonical path. `enclosing` is the repository that contains `tree`, if any.
+    ///
+    /// Files that git tracks are included even if they match an ignore rule. A tree that was restored without its `.git` has no
+    /// index to name those files, so the caller names them in `tracked`. A repository that tracks files of the tree overrides it.
+    pub(crate) fn scan(
         tree: &Path,
-        around: Option<Repository>,
-        mut tracked: Tracked,
+        enclosing: Option<Repository>,
+        mut tracked: TrackedPaths,
         store: &Store,
     ) -> Result<Self> {
-        fs::read_dir(tree).at(tree)?;
+        // Fail early if the tree cannot be read.
+        fs::read_dir(tree).with_path(tree)?;
         let mut listing = Listing::new(tree);
-        let carry = Settings::read(tree).map(|settings| settings.carry).unwrap_or_else(|_| {
-            listing.left_out.insert((LeftOutReason::Settings, settings::NAME.into()));
+        let carry_patterns = Settings::read(tree).map(|settings| settings.carry).unwrap_or_else(|_| {
+            listing.left_out.insert((LeftOutReason::InvalidSettings, settings::FILE_NAME.into()));
             Vec::new()
         });
-        let mut survey =
-            Self { listing, repositories: Vec::new(), carried: BTreeSet::new(), within: None, carry };
+        let mut survey = Self {
+            listing,
+            repositories: Vec::new(),
+            carried: BTreeSet::new(),
+            within: None,
+            carry_patterns,
+        };
         let mut region = Region { prefix: Vec::new(), dir: tree.into(), repository: None, store };
-        match around {
-            Some(bare) if bare.git_dir == tree => return Err(Error::Bare { path: tree.into() }),
-            Some(repository) if repository.top == tree => survey.enter(repository, Vec::new(), store)?,
-            Some(above) => {
-                let (prefix, head) = (above.prefix(tree), above.resolve("HEAD")?);
-                let all = Index::read(&above, head.as_deref(), store)?.1.into_iter();
-                let ours: Tracked =
-                    all.filter_map(|(name, it)| Some((name.strip_prefix(&prefix[..])?.into(), it))).collect();
-                let whole =
-                    Region { prefix: Vec::new(), dir: above.top.clone(), repository: Some(above), store };
-                // A tree that the repository ignores, as a dotfiles repository does, is not part of that repository.
-                if !ours.is_empty() || whole.ignored(parents(&prefix).take(1))?.is_empty() {
-                    region.repository = whole.repository;
+        match enclosing {
+            Some(bare) if bare.git_dir == tree => return Err(Error::BareRepository { path: tree.into() }),
+            Some(repository) if repository.top == tree => {
+                survey.walk_repository(repository, Vec::new(), store)?
+            }
+            Some(outer_repository) => {
+                let (prefix, head) =
+                    (outer_repository.relative_prefix(tree), outer_repository.resolve("HEAD")?);
+                let (_, tracked_in_repository) = Index::read(&outer_repository, head.as_deref(), store)?;
+                let tracked_in_tree: TrackedPaths = tracked_in_repository
+                    .into_iter()
+                    .filter_map(|(name, committed)| Some((name.strip_prefix(&prefix[..])?.into(), committed)))
+                    .collect();
+                let outer_region = Region {
+                    prefix: Vec::new(),
+                    dir: outer_repository.top.clone(),
+                    repository: Some(outer_repository),
+                    store,
+                };
+                // The outer repository's ignore rules apply if it tracks files in the tree, or if it does not ignore the tree
+                // itself. Otherwise the tree is unrelated to it, like a project under a home directory that is a dotfiles
+                // repository. `ancestors(&prefix).take(1)` is the tree's path without the trailing slash.
+                if !tracked_in_tree.is_empty()
+                    || outer_region.find_ignored(ancestors(&prefix).take(1))?.is_empty()
+                {
+                    region.repository = outer_region.repository;
                 }
-                if !ours.is_empty() {
-                    survey.listing.left_out.insert((LeftOutReason::Above, b".git".into()));
-                    survey.within = Some(Within { prefix: Raw(prefix), head });
-                    tracked = ours;
+                if !tracked_in_tree.is_empty() {
+                    survey.listing.left_out.insert((LeftOutReason::RepositoryAboveTree, b".git".into()));
+                    survey.within = Some(SubtreeLocation { prefix: ByteString(prefix), head });
+                    tracked = tracked_in_tree;
                 }
                 survey.walk(&region, tracked)?;
             }
@@ -307,8 +353,8 @@ impl Survey {
         Ok(survey)
     }
 
-    fn enter(&mut self, repository: Repository, prefix: Vec<u8>, store: &Store) -> Result<()> {
-        let (state, tracked) = State::read(&repository, &prefix, store)?;
+    fn walk_repository(&mut self, repository: Repository, prefix: Vec<u8>, store: &Store) -> Result<()> {
+        let (state, tracked) = RepositoryState::read(&repository, &prefix, store)?;
         self.repositories.push((repository.clone(), state));
         self.walk(
             &Region { prefix, dir: repository.top.clone(), repository: Some(repository), store },
@@ -316,78 +362,92 @@ impl Survey {
         )
     }
 
-    fn walk(&mut self, region: &Region<'_>, mut tracked: Tracked) -> Result<()> {
-        let skip = region.prefix.len();
+    fn walk(&mut self, region: &Region<'_>, mut tracked: TrackedPaths) -> Result<()> {
+        let prefix_len = region.prefix.len();
         if tracked.is_empty() {
-            // One listing is quicker than asking git about each file.
-            let all = region.query("ls-files -zo --exclude-standard").run()?;
-            tracked.extend(records(&all).map(|name| (name.to_vec(), None)));
+            // Treat every file that is not ignored as tracked. Listing them once is quicker than asking git about each file.
+            let not_ignored = region.git_query("ls-files -zo --exclude-standard").run()?;
+            tracked.extend(split_at_nul(&not_ignored).map(|name| (name.to_vec(), None)));
         }
         let mut tracked_dirs = HashSet::new();
         for name in tracked.keys() {
-            parents(name)
+            // Insert the ancestors, nearest first. `all` stops at the first one that is already in the set.
+            ancestors(name)
                 .all(|parent| !tracked_dirs.contains(parent) && tracked_dirs.insert(parent.to_vec()));
         }
-        self.listing.read_ahead(
+        self.listing.prefetch(
             &tracked_dirs
                 .iter()
                 .map(|tracked_dir| [&region.prefix, &tracked_dir[..], b"/"].concat())
                 .collect::<Vec<_>>(),
         );
-        let carried = region.carried(&self.carry)?;
-        let mut open = self.listing.children(&region.prefix);
+        let carried = region.find_carried(&self.carry_patterns)?;
+        let mut unvisited = self.listing.read_children(&region.prefix);
         if region.repository.as_ref().is_some_and(|repository| repository.top == region.dir) {
-            open.retain(|found| &found.path[skip..] != b".git");
+            unvisited.retain(|entry| &entry.path[prefix_len..] != b".git");
         }
-        while !open.is_empty() {
+        // Each round first adds the tracked entries, and then asks git in one call which of the other entries are ignored.
+        while !unvisited.is_empty() {
             let mut untracked = Vec::new();
-            while let Some(mut found) = open.pop() {
-                let name = &found.path[skip..];
+            while let Some(mut entry) = unvisited.pop() {
+                let name = &entry.path[prefix_len..];
                 match tracked.remove(name) {
                     Some(committed) => {
-                        let digits = region.store.format.digits();
-                        found.committed =
-                            committed.filter(|(kind, id)| *kind != SUBMODULE && id.len() == digits);
-                        self.accept(found, &mut open, region.store)?;
+                        // Keep HEAD's object id only if the store can use it: the entry must not be a submodule, and the id
+                        // must come from the same hash function as the store's ids.
+                        let id_length = region.store.format.id_hex_digits();
+                        entry.committed =
+                            committed.filter(|(kind, id)| *kind != SUBMODULE_MODE && id.len() == id_length);
+                        self.add_entry(entry, &mut unvisited, region.store)?;
                     }
-                    None if found.kind == DIRECTORY && tracked_dirs.contains(name) => {
-                        self.accept(found, &mut open, region.store)?
+                    None if entry.kind == DIRECTORY && tracked_dirs.contains(name) => {
+                        self.add_entry(entry, &mut unvisited, region.store)?
                     }
-                    None => untracked.push(found),
+                    None => untracked.push(entry),
                 }
             }
-            let ignored = region.ignored(untracked.iter().map(|found| &found.path[skip..]))?;
-            for found in untracked {
-                if ignored.contains(&found.path[skip..]) {
-                    if !carried.contains(&found.path[skip..]) {
-                        self.listing.left_out.insert((LeftOutReason::Ignored, found.prefix()));
+            let ignored = region.find_ignored(untracked.iter().map(|entry| &entry.path[prefix_len..]))?;
+            for entry in untracked {
+                if ignored.contains(&entry.path[prefix_len..]) {
+                    if !carried.contains(&entry.path[prefix_len..]) {
+                        self.listing.left_out.insert((LeftOutReason::Ignored, entry.prefix()));
                         continue;
                     }
-                    self.carried.insert(Raw(found.path.clone()));
+                    self.carried.insert(ByteString(entry.path.clone()));
                 }
-                self.accept(found, &mut open, region.store)?;
+                self.add_entry(entry, &mut unvisited, region.store)?;
             }
         }
         Ok(())
     }
 
-    fn accept(&mut self, found: DiskEntry, open: &mut Vec<DiskEntry>, store: &Store) -> Result<()> {
-        if !is_allowed(&found.path) {
-            let why = if found.path.ends_with(b".git") { LeftOutReason::Broken } else { LeftOutReason::Name };
-            self.listing.left_out.insert((why, found.prefix()));
-        } else if found.kind == DIRECTORY {
-            let dir = self.listing.root.join(path(&found.path));
+    /// Adds an entry to the listing, unless git forbids its name. A nested repository is walked at once. The children of any
+    /// other directory are added to `unvisited`.
+    fn add_entry(&mut self, entry: DiskEntry, unvisited: &mut Vec<DiskEntry>, store: &Store) -> Result<()> {
+        if !is_path_allowed(&entry.path) {
+            // `walk` skips the `.git` of a working repository, so a `.git` that gets here belongs to an unusable one.
+            let reason = if entry.path.ends_with(b".git") {
+                LeftOutReason::BrokenRepository
+            } else {
+                LeftOutReason::ForbiddenName
+            };
+            self.listing.left_out.insert((reason, entry.prefix()));
+        } else if entry.kind == DIRECTORY {
+            let dir = self.listing.root.join(bytes_to_path(&entry.path));
+            // Skip the directory in which the checkpoints themselves are stored.
             if store.dir.parent() == Some(&dir) {
                 return Ok(());
             }
-            match Repository::at(&dir) {
-                Ok(Some(nested)) => self.enter(nested, found.prefix(), store)?,
-                Ok(None) | Err(Error::Git { .. }) => open.extend(self.listing.children(&found.prefix())),
+            match Repository::open_work_tree(&dir) {
+                Ok(Some(nested)) => self.walk_repository(nested, entry.prefix(), store)?,
+                Ok(None) | Err(Error::Git { .. }) => {
+                    unvisited.extend(self.listing.read_children(&entry.prefix()))
+                }
                 Err(error) => return Err(error),
             }
-            self.listing.directories.push(found);
+            self.listing.directories.push(entry);
         } else {
-            self.listing.files.push(found);
+            self.listing.files.push(entry);
         }
         Ok(())
     }

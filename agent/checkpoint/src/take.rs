@@ -1,202 +1,260 @@
-//! Takes a checkpoint: records a session's work tree, git state and agent files as one commit, and packs the objects that the
-//! cluster has not stored yet. Committed history goes into shared packs, which all sessions of a project use; the rest goes into
-//! a pack of the session's own. The objects are written to a [`Store`], a private git directory in the session's [`Vault`].
+//! Takes a checkpoint of a session, which is one conversation of a coding agent such as Claude Code. A checkpoint is one git
+//! commit that records the session's work tree, the state of the git repositories in it, and the coding agent's own files. The
+//! objects are written to a [`Store`], a private git directory. The [`Vault`] is the session's directory for stores and packs.
+//!
+//! Objects that the cluster has not stored yet are packed for upload. Committed history goes into *shared packs*, which all
+//! sessions of a project use. A [`History`] describes one shared pack. Everything else goes into a *session pack*.
+//!
+//! A request names up to two earlier checkpoints. `last` is the previous checkpoint. `base` is a checkpoint that the cluster has
+//! stored, so its objects need not be packed again.
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
 
-use crate::error::{At, Error, Result};
-use crate::git::{is_id, join_thread, printable, text};
+use crate::error::{Error, Result, WithPath};
+use crate::git::{is_object_id, join_thread, lossy_string, printable_tail};
 use crate::hash::{HASH_CACHE, Hasher, Secrets};
 use crate::history::SharedPacks;
-use crate::manifest::{DIRECTORY, FILE, Manifest, Raw, TreeMetadata, VERSION};
+use crate::manifest::{ByteString, DIRECTORY, FILE, Manifest, TreeMetadata, VERSION};
 use crate::pack::{self, BaseCheckpoint};
 use crate::repository::Repository;
-use crate::state::State;
-use crate::store::{Entry, Format, Store, entries};
+use crate::state::RepositoryState;
+use crate::store::{Entry, Format, Store, list_tree_files};
 use crate::survey::{LeftOutReason, Listing, Survey};
-use crate::vault::{changes, remove_debris};
-use crate::{Checkpoint, FILE_BYTES_MAX, History, Progress, Reach, Take, Taken, Vault};
+use crate::vault::{changed_files, remove_debris};
+use crate::{
+    Checkpoint, CheckpointRequest, FILE_BYTES_MAX, History, NewCheckpoint, Progress, ReachableObjects, Vault,
+};
 
-const LEFT_OUT_MAX: usize = 20;
-/// If git is constantly active, a checkpoint with a slightly older index is better than none.
+/// The maximum number of lines in the summary of paths that were left out of a checkpoint.
+const LEFT_OUT_LINES_MAX: usize = 20;
+/// How often a checkpoint is attempted while git commands keep changing the repository. The last attempt is accepted in any case,
+/// because a checkpoint with a slightly outdated git index is better than none.
 const ATTEMPTS_MAX: u32 = 4;
 
 impl Vault {
-    /// Takes a checkpoint, or returns `None` if nothing differs from `take.last`. Writes nothing in the work tree.
-    pub fn take(&self, take: &Take<'_>, progress: Progress<'_>) -> Result<Option<Taken>> {
+    /// Takes a checkpoint, or returns `None` if nothing differs from `request.last`. Writes nothing in the work tree.
+    pub fn take(
+        &self,
+        request: &CheckpointRequest<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Option<NewCheckpoint>> {
         let _lock = self.lock()?;
-        let tree = take.tree.canonicalize().at(take.tree)?;
-        let around = Repository::around(&tree)?;
-        let line = take.base.or(take.last).map(|earlier| Format::of(&earlier.commit));
-        let format = line.or_else(|| around.as_ref().map(|repository| repository.format));
+        let tree = request.tree.canonicalize().with_path(request.tree)?;
+        let enclosing_repository = Repository::find_enclosing(&tree)?;
+        // The format is git's hash function, SHA-1 or SHA-256. A session keeps the format of its earlier checkpoints.
+        let earlier_format =
+            request.base.or(request.last).map(|earlier| Format::of_object_id(&earlier.commit));
+        let format =
+            earlier_format.or_else(|| enclosing_repository.as_ref().map(|repository| repository.format));
         let store = Store::open(&self.dir, format.unwrap_or(Format::Sha1))?;
-        let take = Take { tree: &tree, ..*take };
-        let once = || {
-            take_consistently(&store, &take, around.clone(), progress).inspect_err(|_| remove_debris(&store))
+        let request = CheckpointRequest { tree: &tree, ..*request };
+        // A failed attempt can leave half-written files in the store, which `remove_debris` deletes.
+        let try_take = || {
+            take_consistently(&store, &request, enclosing_repository.clone(), progress)
+                .inspect_err(|_| remove_debris(&store))
         };
-        match once() {
-            // The user's `git gc` may have removed objects that the hash cache names. Retry without the cache and the list of
-            // alternates.
+        match try_take() {
+            // The store borrows objects from the user's repositories, as git alternates, so the user's `git gc` might have
+            // removed an object that the store relies on. Delete the two files that refer to borrowed objects, and retry. The
+            // hash cache remembers the object ids of files, and `lenders` lists the object directories borrowed from.
             Err(Error::Git { .. } | Error::File { .. } | Error::Damaged { .. }) => {
                 fs::remove_file(store.dir.join(HASH_CACHE)).ok();
                 fs::remove_file(store.dir.join("lenders")).ok();
-                once()
+                try_take()
             }
             other => other,
         }
     }
 }
 
-/// Takes the checkpoint again if a git command ran meanwhile. Git's state is read before the files, so the two might not match
-/// then.
+/// Takes the checkpoint, and repeats that if a git command ran meanwhile. The repository's state is read before the files, so a
+/// git command in between could make the checkpoint inconsistent.
 fn take_consistently(
     store: &Store,
-    take: &Take<'_>,
-    around: Option<Repository>,
+    request: &CheckpointRequest<'_>,
+    enclosing_repository: Option<Repository>,
     progress: Progress<'_>,
-) -> Result<Option<Taken>> {
-    // Git replaces its index and HEAD by renaming, which changes the directory's modification time. A first checkpoint takes too
-    // long to repeat.
-    let watched = around.as_ref().filter(|_| take.last.is_some());
-    let stamp = || watched.and_then(|repository| repository.git_dir.metadata().ok()?.modified().ok());
+) -> Result<Option<NewCheckpoint>> {
+    // Git replaces its index and HEAD by renaming, which changes the modification time of the git directory. That time is not
+    // watched for a session's first checkpoint, which takes too long to repeat.
+    let watched = enclosing_repository.as_ref().filter(|_| request.last.is_some());
+    let git_dir_modified_at =
+        || watched.and_then(|repository| repository.git_dir.metadata().ok()?.modified().ok());
     for _ in 1..ATTEMPTS_MAX {
-        let before = stamp();
-        let taken = attempt(store, take, around.clone(), progress)?;
-        if stamp() == before {
-            return Ok(taken);
+        let before = git_dir_modified_at();
+        let new_checkpoint = take_once(store, request, enclosing_repository.clone(), progress)?;
+        if git_dir_modified_at() == before {
+            return Ok(new_checkpoint);
         }
-        for pack in taken.iter().flat_map(|taken| &taken.new_packs) {
-            fs::remove_file(pack::location(store.dir.parent().unwrap_or(&store.dir), &pack.name)).ok();
+        for pack in new_checkpoint.iter().flat_map(|new_checkpoint| &new_checkpoint.new_packs) {
+            fs::remove_file(pack::path_of(store.dir.parent().unwrap_or(&store.dir), &pack.name)).ok();
         }
     }
-    attempt(store, take, around, progress)
+    take_once(store, request, enclosing_repository, progress)
 }
 
-fn attempt(
+fn take_once(
     store: &Store,
-    take: &Take<'_>,
-    around: Option<Repository>,
+    request: &CheckpointRequest<'_>,
+    enclosing_repository: Option<Repository>,
     progress: Progress<'_>,
-) -> Result<Option<Taken>> {
-    let line = take.base.or(take.last).map(|earlier| earlier.line.clone()).unwrap_or_default();
-    // A subdirectory of a repository is restored without `.git`. The files of its first checkpoint still count as tracked, even
-    // if ignored.
-    let first =
-        (line.within.is_some() && is_id(&line.origin)).then(|| entries(store.git("ls-tree"), &line.origin));
-    let tracked = first.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
-    let mut survey = Survey::of(take.tree, around, tracked, store)?;
-    let base_checkpoint = take.base.and_then(|base| BaseCheckpoint::of(store, base));
-    let secrets = Secrets::new(take.secrets);
+) -> Result<Option<NewCheckpoint>> {
+    // The *lineage* (the field `line`) is the data that each checkpoint passes on to the next. Its `origin` is the git tree
+    // against which changes are counted, normally that of the first checkpoint. `within` is set if the work tree was only a
+    // subdirectory of a repository.
+    let lineage = request.base.or(request.last).map(|earlier| earlier.line.clone()).unwrap_or_default();
+    // Such a subdirectory is restored without `.git`, so git cannot say which files are tracked. The files of the first
+    // checkpoint count as tracked instead, which keeps them in the checkpoint even if they match an ignore rule.
+    let origin_files = (lineage.within.is_some() && is_object_id(&lineage.origin))
+        .then(|| list_tree_files(store.git("ls-tree"), &lineage.origin));
+    let tracked = origin_files.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
+    // The survey lists the files to record, and the repositories in the work tree.
+    let mut survey = Survey::scan(request.tree, enclosing_repository, tracked, store)?;
+    // The checkpoint to build on: normally `request.base`, or an older checkpoint if the base needs too many packs. It is `None`
+    // if there is no base, or if the chosen checkpoint is not on this machine.
+    let base_checkpoint = request.base.and_then(|base| BaseCheckpoint::choose(store, base));
+    let secrets = Secrets::new(request.secrets);
     let mut hasher = Hasher::new(store, &secrets, progress);
-    let (parts, wanted) = repositories(store, &mut survey, &mut hasher, &secrets, base_checkpoint.as_ref())?;
-    let mut lfs: Vec<_> = hasher.lfs.iter().cloned().collect();
-    lfs.sort();
-    let share = || shared(store, take, base_checkpoint.as_ref(), &wanted, &lfs);
-    let (snapshot, early) = thread::scope(|scope| {
+    let (commit_entries, committed_history) =
+        record_repositories(store, &mut survey, &mut hasher, &secrets, base_checkpoint.as_ref())?;
+    let mut lfs_ids: Vec<_> = hasher.lfs_blob_ids.iter().cloned().collect();
+    lfs_ids.sort();
+    let prepare_shared_packs =
+        || select_shared_packs(store, request, base_checkpoint.as_ref(), &committed_history, &lfs_ids);
+    let (commit_result, early_shared_packs) = thread::scope(|scope| {
         // Hashing all files and packing all history take about equally long, so a first checkpoint does both at once.
-        let early = take.last.is_none().then(|| scope.spawn(share));
-        (snapshot(store, take, survey, parts, hasher), early.map(join_thread))
+        let pack_thread = request.last.is_none().then(|| scope.spawn(prepare_shared_packs));
+        (create_commit(store, request, survey, commit_entries, hasher), pack_thread.map(join_thread))
     });
-    let (mut checkpoint, states) = snapshot?;
-    if take.last.is_some_and(|last| last.commit == checkpoint.commit) {
+    let (mut checkpoint, states) = commit_result?;
+    if request.last.is_some_and(|last| last.commit == checkpoint.commit) {
         return Ok(None);
     }
-    let (held, history) = early.unwrap_or_else(share)?;
-    checkpoint.line = crate::Line { within: checkpoint.line.within.or(line.within), ..line };
-    let mut new_packs: Vec<_> = history.iter().map(|history| history.pack.clone()).collect();
-    checkpoint.packs =
-        base_checkpoint.as_ref().map_or(&held.packs, |base_checkpoint| &base_checkpoint.packs).clone();
+    let (shared_packs, new_history) = early_shared_packs.unwrap_or_else(prepare_shared_packs)?;
+    checkpoint.line = crate::Lineage { within: checkpoint.line.within.or(lineage.within), ..lineage };
+    let mut new_packs: Vec<_> = new_history.iter().map(|history| history.pack.clone()).collect();
+    checkpoint.packs = base_checkpoint
+        .as_ref()
+        .map_or(&shared_packs.packs, |base_checkpoint| &base_checkpoint.packs)
+        .clone();
     if base_checkpoint.as_ref().is_none_or(|base_checkpoint| base_checkpoint.commit != checkpoint.commit) {
-        let own = pack::own(store, &checkpoint.commit, &states, base_checkpoint.as_ref(), &held)?;
-        // A tree that alternates between two states produces the same pack again.
-        if !checkpoint.packs.contains(&own) {
-            checkpoint.packs.push(own.clone());
-            new_packs.push(own);
+        let session_pack = pack::write_session_pack(
+            store,
+            &checkpoint.commit,
+            &states,
+            base_checkpoint.as_ref(),
+            &shared_packs,
+        )?;
+        // A work tree that alternates between two states produces the same pack again.
+        if !checkpoint.packs.contains(&session_pack) {
+            checkpoint.packs.push(session_pack.clone());
+            new_packs.push(session_pack);
         }
     }
-    let line = &mut checkpoint.line;
+    let lineage = &mut checkpoint.line;
     if base_checkpoint.is_none() {
-        (line.floor, line.floor_packs) = (checkpoint.commit.clone(), checkpoint.packs.len());
-        line.anchors = Some(Vec::new());
+        // The *floor* is the latest checkpoint that was made without a base, and `floor_packs` is the number of its packs. It is
+        // the older checkpoint that `BaseCheckpoint::choose` falls back to.
+        (lineage.floor, lineage.floor_packs) = (checkpoint.commit.clone(), checkpoint.packs.len());
+        lineage.anchors = Some(Vec::new());
     }
-    line.anchors = line
-        .anchors
-        .take()
-        .and_then(|earlier| pack::anchors(store, &states, base_checkpoint.as_ref(), &held, &earlier));
-    let changed = changes(store, &line.origin, &checkpoint.tree).map(|all| all.len()).unwrap_or_else(|_| {
-        // This is the first checkpoint, or the first one's tree is not on this machine. Count changes from this one from now on.
-        line.origin.clone_from(&checkpoint.tree);
-        line.changed_before = take.last.or(take.base).map_or(0, |earlier| earlier.files_changed);
-        0
+    // The *anchors* are the commits in the shared packs that this checkpoint builds on. A restore need not download the shared
+    // packs if a local clone of the repository has all the anchors.
+    lineage.anchors = lineage.anchors.take().and_then(|earlier_anchors| {
+        pack::find_anchors(store, &states, base_checkpoint.as_ref(), &shared_packs, &earlier_anchors)
     });
-    checkpoint.files_changed = line.changed_before.saturating_add(changed as u32);
-    Ok(Some(Taken { checkpoint, new_packs, history }))
+    let changed_count = changed_files(store, &lineage.origin, &checkpoint.tree)
+        .map(|files| files.len())
+        .unwrap_or_else(|_| {
+            // Either this is the first checkpoint, or the `origin` tree is not on this machine. The new checkpoint becomes the
+            // origin, and `changed_before` keeps the count of files that had changed up to now.
+            lineage.origin.clone_from(&checkpoint.tree);
+            lineage.changed_before = request.last.or(request.base).map_or(0, |earlier| earlier.files_changed);
+            0
+        });
+    checkpoint.files_changed = lineage.changed_before.saturating_add(changed_count as u32);
+    Ok(Some(NewCheckpoint { checkpoint, new_packs, history: new_history }))
 }
 
-/// Selects the shared packs that the checkpoint builds on. Without a base checkpoint, also builds a new one for history that they
-/// lack.
-fn shared(
+/// Selects the shared packs that the checkpoint builds on. If the request names no base, this also builds and returns a new
+/// shared pack with the committed history that the selected packs lack.
+fn select_shared_packs(
     store: &Store,
-    take: &Take<'_>,
+    request: &CheckpointRequest<'_>,
     base_checkpoint: Option<&BaseCheckpoint>,
-    wanted: &[Reach],
-    lfs: &[String],
+    committed_history: &[ReachableObjects],
+    lfs_ids: &[String],
 ) -> Result<(SharedPacks, Option<History>)> {
     if let Some(base_checkpoint) = base_checkpoint {
-        let mut held = SharedPacks::default();
-        let used = |history: &&History| {
+        let mut shared_packs = SharedPacks::default();
+        // `history.needs` lists the shared packs that `history.pack` builds on.
+        let is_used_by_base = |history: &&History| {
             history.needs.iter().chain([&history.pack]).all(|pack| base_checkpoint.packs.contains(pack))
         };
-        take.histories.iter().filter(used).for_each(|history| held.add(history));
-        return Ok((held, None));
+        request.histories.iter().filter(is_used_by_base).for_each(|history| shared_packs.add(history));
+        return Ok((shared_packs, None));
     }
-    let mut held = SharedPacks::choose(store, take.histories, wanted, lfs)?;
-    let history = if take.base.is_none() { held.complete(store, wanted, lfs)? } else { None };
-    Ok((held, history))
+    let mut shared_packs = SharedPacks::choose(store, request.histories, committed_history, lfs_ids)?;
+    let new_history = if request.base.is_none() {
+        shared_packs.add_pack_for_missing_objects(store, committed_history, lfs_ids)?
+    } else {
+        None
+    };
+    Ok((shared_packs, new_history))
 }
 
-/// Completes the state of each repository. Returns the entries that they add to the commit, and their committed histories.
-fn repositories(
+/// Prepares the recorded state of each repository in `survey`: removes secrets from it, and finds its tips (the objects from
+/// which everything else is reachable). Returns the extra entries for the checkpoint's commit, and the committed history of the
+/// repositories. A `ReachableObjects` stands for all objects that are reachable from some tips.
+fn record_repositories(
     store: &Store,
     survey: &mut Survey,
     hasher: &mut Hasher<'_>,
     secrets: &Secrets<'_>,
     base_checkpoint: Option<&BaseCheckpoint>,
-) -> Result<(Vec<Entry>, Vec<Reach>)> {
-    let (mut parts, mut wanted) = (Vec::new(), Vec::new());
-    let stored = base_checkpoint
+) -> Result<(Vec<Entry>, Vec<ReachableObjects>)> {
+    let (mut commit_entries, mut committed_history) = (Vec::new(), Vec::new());
+    let stored_tips = base_checkpoint
         .iter()
         .flat_map(|base_checkpoint| &base_checkpoint.states)
         .flat_map(|state| &state.reach.tips)
         .collect();
     for (number, (repository, state)) in survey.repositories.iter_mut().enumerate() {
-        let theirs = store.sibling(state.format)?;
+        let same_format_store = store.for_object_format(state.format)?;
         let left_out = &mut survey.listing.left_out;
         left_out.extend(
-            remove_secrets(&theirs, state, secrets, &stored)?
+            remove_secrets(&same_format_store, state, secrets, &stored_tips)?
                 .into_iter()
                 .map(|name| (LeftOutReason::Secret, name)),
         );
-        let history = state.find_tips(repository, store)?;
+        // This stores all tips in `state.reach`, but returns only those of the committed history.
+        let committed = state.find_tips(repository, store)?;
         if state.format == store.format {
-            wanted.push(history);
+            committed_history.push(committed);
         } else {
-            // One pack cannot hold both formats, so these objects are stored as a file.
-            let (listing, file) = (store.temporary(b"")?, store.temporary(b"")?);
-            theirs.enumerate(&state.reach, &[], &listing)?;
-            theirs.git("pack-objects -q --stdout --threads=1").reading(&listing)?.appending(&file)?.run()?;
-            let id = store.git("hash-object -w --no-filters").args([&file]).line()?;
-            parts.push(Entry { path: format!("foreign/{number}").into(), kind: FILE, id });
+            // This repository uses another hash function than the checkpoint, and one pack cannot mix the two. The repository's
+            // objects are therefore packed separately, and that pack becomes a file in the commit.
+            let (object_list, pack_file) =
+                (store.create_temporary_file(b"")?, store.create_temporary_file(b"")?);
+            same_format_store.append_object_ids(&state.reach, &[], &object_list)?;
+            same_format_store
+                .git("pack-objects -q --stdout --threads=1")
+                .stdin_from(&object_list)?
+                .append_stdout_to(&pack_file)?
+                .run()?;
+            let id = store.git("hash-object -w --no-filters").args([&pack_file]).run_to_string()?;
+            commit_entries.push(Entry { path: format!("foreign/{number}").into(), mode: FILE, id });
         }
+        // If the repository uses Git LFS, its LFS objects become files in the commit too.
         if state.lfs {
-            let mut objects = Listing::of(&repository.lfs_objects(), [Path::new("")]);
+            let mut objects = Listing::scan(&repository.lfs_objects_dir(), [Path::new("")]);
             objects.files.retain(|file| crate::restore::is_lfs_object(&file.path, file.kind));
-            hasher.files(&mut objects, u64::MAX)?;
-            hasher.lfs.extend(objects.files.iter().map(|file| file.id.clone()));
+            hasher.store_files(&mut objects, u64::MAX)?;
+            hasher.lfs_blob_ids.extend(objects.files.iter().map(|file| file.id.clone()));
             objects.files.iter_mut().for_each(|file| file.kind = FILE);
-            parts.push(folder(hasher, &format!("lfs/{number}"), &mut objects)?);
+            commit_entries.push(write_folder(hasher, &format!("lfs/{number}"), &mut objects)?);
             left_out.extend(
                 objects
                     .left_out
@@ -205,15 +263,17 @@ fn repositories(
             );
         }
     }
-    Ok((parts, wanted))
+    Ok((commit_entries, committed_history))
 }
 
-/// Takes secrets out of a repository's state. Returns the files that are no longer staged.
+/// Removes secrets from the recorded state of a repository. A staged file that contains a secret is unstaged in that record, not
+/// in the user's repository. Returns the names of those files. Blobs in `stored_tips` are skipped, because the base checkpoint
+/// has them already.
 fn remove_secrets(
     store: &Store,
-    state: &mut State,
+    state: &mut RepositoryState,
     secrets: &Secrets<'_>,
-    stored: &HashSet<&String>,
+    stored_tips: &HashSet<&String>,
 ) -> Result<Vec<Vec<u8>>> {
     let mut names = Vec::new();
     if secrets.is_empty() {
@@ -225,11 +285,13 @@ fn remove_secrets(
     for content in state.files.values_mut().filter(|content| secrets.occur_in(&content.0)) {
         content.0 = secrets.redact(&content.0);
     }
-    let mut staged: Vec<_> = state.index.blobs().filter(|blob| !stored.contains(&blob.id)).collect();
-    let here = store.existing(staged.iter().map(|blob| &blob.id), None)?;
-    staged.retain(|blob| here.contains(&blob.id));
-    store.contents(&staged, |blob, content| {
-        if secrets.copy(content, &mut io::sink()).at(&store.dir)?.1 {
+    let mut staged: Vec<_> =
+        state.index.extra_blobs().filter(|blob| !stored_tips.contains(&blob.id)).collect();
+    let available_ids = store.existing_ids(staged.iter().map(|blob| &blob.id), None)?;
+    staged.retain(|blob| available_ids.contains(&blob.id));
+    store.read_contents(&staged, |blob, content| {
+        let (_, has_secret) = secrets.copy_and_scan(content, &mut io::sink()).with_path(&store.dir)?;
+        if has_secret {
             state.index.unstage(&blob.path);
             names.push([&state.prefix.0[..], &blob.path, b", as staged"].concat());
         }
@@ -238,65 +300,85 @@ fn remove_secrets(
     Ok(names)
 }
 
-fn folder(hasher: &mut Hasher<'_>, name: &str, listing: &mut Listing) -> Result<Entry> {
+/// Writes the files of `listing` as a git tree, and returns an entry called `name` for that tree.
+fn write_folder(hasher: &mut Hasher<'_>, name: &str, listing: &mut Listing) -> Result<Entry> {
     let files = std::mem::take(&mut listing.files).into_iter();
-    let entries: Vec<_> = files.map(|file| Entry { path: file.path, kind: file.kind, id: file.id }).collect();
-    Ok(Entry { path: name.into(), kind: DIRECTORY, id: hasher.tree(&entries)? })
+    let entries: Vec<_> = files.map(|file| Entry { path: file.path, mode: file.kind, id: file.id }).collect();
+    Ok(Entry { path: name.into(), mode: DIRECTORY, id: hasher.write_tree(&entries)? })
 }
 
-/// Creates the commit. Returns a checkpoint without packs, and the repositories whose objects must go into the packs.
-fn snapshot(
+/// Creates the commit. Returns a checkpoint without packs, and the states of the repositories whose objects must go into the
+/// packs.
+fn create_commit(
     store: &Store,
-    take: &Take<'_>,
+    request: &CheckpointRequest<'_>,
     survey: Survey,
-    mut parts: Vec<Entry>,
+    mut commit_entries: Vec<Entry>,
     mut hasher: Hasher<'_>,
-) -> Result<(Checkpoint, Vec<State>)> {
-    let mut work = survey.listing;
-    let names = take.agent_files.iter().filter(|_| take.agent_dir.is_some()).map(PathBuf::as_path);
-    let mut agent = Listing::of(take.agent_dir.unwrap_or(take.tree), names);
-    hasher.files(&mut work, FILE_BYTES_MAX)?;
-    hasher.files(&mut agent, FILE_BYTES_MAX)?;
-    let withheld = work.left_out.iter().filter(|(why, _)| *why <= LeftOutReason::Broken);
+) -> Result<(Checkpoint, Vec<RepositoryState>)> {
+    let mut work_listing = survey.listing;
+    let agent_paths =
+        request.agent_files.iter().filter(|_| request.agent_dir.is_some()).map(PathBuf::as_path);
+    let mut agent_listing = Listing::scan(request.agent_dir.unwrap_or(request.tree), agent_paths);
+    hasher.store_files(&mut work_listing, FILE_BYTES_MAX)?;
+    hasher.store_files(&mut agent_listing, FILE_BYTES_MAX)?;
+    // A path is *withheld* if leaving it out loses work, for example because the file holds a secret or is too large. These
+    // reasons are the variants of `LeftOutReason` up to and including `BrokenRepository`.
+    let withheld = work_listing.left_out.iter().filter(|(why, _)| *why <= LeftOutReason::BrokenRepository);
     let mut manifest = Manifest {
         version: VERSION,
         repositories: survey.repositories.into_iter().map(|(_, state)| state).collect(),
-        tree: TreeMetadata::of(&work.files, &work.directories),
-        agent: TreeMetadata::of(&agent.files, &agent.directories),
+        tree: TreeMetadata::from_entries(&work_listing.files, &work_listing.directories),
+        agent: TreeMetadata::from_entries(&agent_listing.files, &agent_listing.directories),
+        // Files that git ignores, but that the project has asked to include.
         carried: survey.carried,
-        withheld: withheld.map(|(_, name)| Raw(name.strip_suffix(b"/").unwrap_or(name).into())).collect(),
+        withheld: withheld
+            .map(|(_, name)| ByteString(name.strip_suffix(b"/").unwrap_or(name).into()))
+            .collect(),
     };
-    let object = |sort: &str, content: &[u8]| {
-        store.git("hash-object -w --stdin -t").args([sort]).feed(content).map(|id| text(id.trim_ascii_end()))
+    let write_object = |object_type: &str, content: &[u8]| {
+        store
+            .git("hash-object -w --stdin -t")
+            .args([object_type])
+            .run_with_input(content)
+            .map(|id| lossy_string(id.trim_ascii_end()))
     };
-    let json = serde_json::to_vec(&manifest).map_err(io::Error::from).at(&store.dir)?;
-    let tree = folder(&mut hasher, "tree", &mut work)?;
-    parts.extend([tree.clone(), folder(&mut hasher, "agent", &mut agent)?]);
-    parts.push(Entry { path: "manifest".into(), kind: FILE, id: object("blob", &json)? });
-    parts.sort_by(|a, b| a.path.cmp(&b.path));
+    let json = serde_json::to_vec(&manifest).map_err(io::Error::from).with_path(&store.dir)?;
+    let tree = write_folder(&mut hasher, "tree", &mut work_listing)?;
+    commit_entries.extend([tree.clone(), write_folder(&mut hasher, "agent", &mut agent_listing)?]);
+    commit_entries.push(Entry { path: "manifest".into(), mode: FILE, id: write_object("blob", &json)? });
+    commit_entries.sort_by(|a, b| a.path.cmp(&b.path));
     // The commit has a fixed date, so that the same state always gives the same commit id.
     let signature = "Stratavore <> 0 +0000";
-    let commit =
-        format!("tree {}\nauthor {signature}\ncommitter {signature}\n\nCheckpoint\n", hasher.tree(&parts)?);
-    hasher.save()?;
-    work.left_out
-        .extend(agent.left_out.into_iter().map(|(why, name)| (why, [b"the agent's ", &name[..]].concat())));
+    let commit = format!(
+        "tree {}\nauthor {signature}\ncommitter {signature}\n\nCheckpoint\n",
+        hasher.write_tree(&commit_entries)?
+    );
+    hasher.save_cache()?;
+    work_listing.left_out.extend(
+        agent_listing.left_out.into_iter().map(|(why, name)| (why, [b"the agent's ", &name[..]].concat())),
+    );
     manifest.repositories.retain(|state| state.format == store.format);
     let checkpoint = Checkpoint {
-        commit: object("commit", commit.as_bytes())?,
+        commit: write_object("commit", commit.as_bytes())?,
         tree: tree.id,
-        left_out: summarize_left_out(&work.left_out),
+        left_out: summarize_left_out(&work_listing.left_out),
         unsaved: manifest.withheld.len() as u32,
-        line: crate::Line { within: survey.within, ..crate::Line::default() },
+        line: crate::Lineage { within: survey.within, ..crate::Lineage::default() },
         ..Checkpoint::default()
     };
     Ok((checkpoint, manifest.repositories))
 }
 
-/// Describes the paths that were left out, in at most `LEFT_OUT_MAX` lines.
-fn summarize_left_out(all: &BTreeSet<(LeftOutReason, Vec<u8>)>) -> Vec<String> {
-    let named = if all.len() > LEFT_OUT_MAX { LEFT_OUT_MAX - 1 } else { all.len() };
-    let lines =
-        all.iter().take(named).map(|(why, name)| format!("{} ({})", printable(name, 60), why.words()));
-    lines.chain((named < all.len()).then(|| format!("and {} more", all.len() - named))).collect()
+/// Describes the paths that were left out, in at most `LEFT_OUT_LINES_MAX` lines.
+fn summarize_left_out(left_out: &BTreeSet<(LeftOutReason, Vec<u8>)>) -> Vec<String> {
+    let listed_count =
+        if left_out.len() > LEFT_OUT_LINES_MAX { LEFT_OUT_LINES_MAX - 1 } else { left_out.len() };
+    let lines = left_out
+        .iter()
+        .take(listed_count)
+        .map(|(why, name)| format!("{} ({})", printable_tail(name, 60), why.description()));
+    lines
+        .chain((listed_count < left_out.len()).then(|| format!("and {} more", left_out.len() - listed_count)))
+        .collect()
 }

@@ -1,6 +1,12 @@
-//! The vault: the directory on this machine that holds the git objects of one session's checkpoints. This file checks which packs
-//! are present, imports fetched ones, prunes and compares. Shared packs hold a project's committed history. A vault can instead
-//! borrow that history from a local repository, through git's alternates.
+//! The *vault* is the directory on this machine that holds the git objects of one session's checkpoints. A *session* is one
+//! conversation of a coding agent, such as Claude Code. A *checkpoint* is the state of the session's files and git repositories
+//! at one moment. It is stored as a git commit, with a *manifest* that holds the metadata, and is transferred as git packs.
+//! This file finds out which packs are missing, imports fetched packs, prunes unneeded objects and compares checkpoints.
+//!
+//! *Shared packs* hold the committed history that all sessions of a project have in common. Instead of importing them, a vault
+//! can *borrow* that history from a local repository, through git's alternates.
+//!
+//! A [`Store`] is a bare git repository inside the vault. There is one for each object format, SHA-1 or SHA-256.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -8,17 +14,18 @@ use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use crate::error::{At, Error, Result, damaged};
-use crate::git::{is_id, list, path, records, text};
-use crate::index::Tracked;
+use crate::error::{Error, Result, WithPath, damaged_error};
+use crate::git::{bytes_to_path, is_object_id, join_terminated, lossy_string, split_at_nul};
+use crate::index::TrackedPaths;
 use crate::manifest::Manifest;
 use crate::repository::Repository;
 use crate::store::{Format, Store};
 use crate::survey::{Listing, Survey};
-use crate::{Change, Checkpoint, Pack, Reach, pack};
+use crate::{Change, Checkpoint, Pack, ReachableObjects, pack};
 
-/// The name of a marker file. While it exists, a borrowed repository may replace the shared packs.
-const BORROWING: &str = "borrowing";
+/// The name of a marker file in a store. While it exists, the store is allowed to use borrowed objects instead of the shared
+/// packs.
+const BORROWING_MARKER: &str = "borrowing";
 
 /// The checkpoint objects of one session. A file lock serialises all calls, also those of other processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,11 +33,14 @@ pub struct Vault {
     pub(crate) dir: PathBuf,
 }
 
-/// How much of a checkpoint an operation needs: only its files, also the history of each HEAD, or the history of all refs.
+/// How much of a checkpoint an operation needs.
 #[derive(Clone, Copy)]
 pub(crate) enum Need {
+    /// Only the files.
     Files,
+    /// The files, and the history of `HEAD` in each of the checkpoint's repositories.
     Heads,
+    /// The files, and the history of all refs.
     Everything,
 }
 
@@ -38,109 +48,132 @@ pub(crate) struct Lock(File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Closing is not enough while a forked child has the file.
+        // Closing the file would not release the lock while a forked child process still has the file open.
         self.0.unlock().ok();
     }
 }
 
 impl Vault {
-    /// Makes the directory if it is missing.
+    /// Opens the vault in `dir`, and creates the directory if it is missing.
     pub fn open(dir: &Path) -> Result<Self> {
         if let Some(parent) = dir.parent() {
-            fs::create_dir_all(parent).at(parent)?;
+            fs::create_dir_all(parent).with_path(parent)?;
         }
-        DirBuilder::new().recursive(true).mode(0o700).create(dir.join("packs")).at(dir)?;
-        Ok(Self { dir: dir.canonicalize().at(dir)? })
+        DirBuilder::new().recursive(true).mode(0o700).create(dir.join("packs")).with_path(dir)?;
+        Ok(Self { dir: dir.canonicalize().with_path(dir)? })
     }
 
-    /// Where [`Self::take`] leaves a pack and where a fetched one is expected. The caller deletes the file.
+    /// The path of a pack's file. [`Self::take`], which creates a checkpoint, writes new packs there, and the caller puts
+    /// fetched packs there. The caller is responsible for deleting the file.
     pub fn pack_path(&self, pack: &Pack) -> PathBuf {
-        pack::location(&self.dir, &pack.name)
+        pack::path_of(&self.dir, &pack.name)
     }
 
     pub(crate) fn lock(&self) -> Result<Lock> {
         Self::open(&self.dir)?;
-        let file = File::create(self.dir.join("lock")).at(&self.dir)?;
-        file.lock().at(&self.dir)?;
+        let file = File::create(self.dir.join("lock")).with_path(&self.dir)?;
+        file.lock().with_path(&self.dir)?;
         // Remove the temporary files that a killed process may have left.
         fs::remove_dir_all(self.dir.join("scratch")).ok();
         Ok(Lock(file))
     }
 
-    /// Uses a local repository in place of the shared packs. That is enough for `pull` and `diff`. `restore` needs every branch:
-    /// if the repository lacks one, it fails with [`Error::MissingPack`], and `missing` lists the shared packs from then on.
+    /// Borrows objects from a local repository, so that the shared packs need not be fetched. That is enough for [`Self::diff`],
+    /// and for [`Self::pull`], which copies the session's work to a branch of the user's repository.
+    ///
+    /// [`Self::restore`] recreates the whole work tree, and needs every branch of the checkpoint. If the local repository lacks
+    /// one, `restore` fails with [`Error::MissingPack`]. From then on, [`Self::missing_packs`] includes the shared packs.
     pub fn borrow_from(&self, repository: &Path) -> Result<()> {
         let _lock = self.lock()?;
-        let repository = local(repository)?;
-        if repository.is_partial() {
+        let repository = find_user_repository(repository)?;
+        // A partial clone can have a commit without its files, so it cannot replace the shared packs.
+        if repository.is_partial_clone() {
             return Ok(());
         }
         let store = Store::open(&self.dir, repository.format)?;
-        store.borrow(&repository.objects())?;
+        store.add_alternate(&repository.objects_dir())?;
         if repository.top.join(".gitmodules").exists() {
-            // The survey borrows from each submodule that it finds. If it fails, more packs must be fetched, which is harmless.
-            Survey::of(&repository.top.clone(), Some(repository), Tracked::new(), &store).ok();
+            // Scan the work tree, only because the scan makes the store borrow from each submodule that it finds.
+            // A failure is harmless; it only means that more packs have to be fetched.
+            Survey::scan(&repository.top.clone(), Some(repository), TrackedPaths::new(), &store).ok();
         }
-        store.write(BORROWING, b"")
+        store.write(BORROWING_MARKER, b"")
     }
 
-    /// The packs to put at [`Self::pack_path`] before the checkpoint is used, excluding those already there.
-    pub fn missing(&self, checkpoint: &Checkpoint) -> Vec<Pack> {
-        let lacking = self.lock().and_then(|_lock| {
-            let store = self.store_of(checkpoint)?;
-            let packs = lacking(&store, checkpoint);
-            Ok(if packs.is_empty() || ready(&store, checkpoint, Need::Everything).is_ok() {
-                Vec::new()
-            } else {
-                packs
-            })
+    /// The packs that the caller must fetch to [`Self::pack_path`] before it uses the checkpoint. Packs whose file is already
+    /// there are left out.
+    pub fn missing_packs(&self, checkpoint: &Checkpoint) -> Vec<Pack> {
+        let needed = self.lock().and_then(|_lock| {
+            let store = self.open_store_for(checkpoint)?;
+            let packs = packs_to_import(&store, checkpoint);
+            Ok(
+                if packs.is_empty() || read_manifest_if_complete(&store, checkpoint, Need::Everything).is_ok()
+                {
+                    Vec::new()
+                } else {
+                    packs
+                },
+            )
         });
-        let mut packs = lacking.unwrap_or_else(|_| checkpoint.packs.clone());
+        let mut packs = needed.unwrap_or_else(|_| checkpoint.packs.clone());
         packs.retain(|pack| !self.pack_path(pack).metadata().is_ok_and(|file| file.len() == pack.bytes));
         packs
     }
 
-    fn store_of(&self, checkpoint: &Checkpoint) -> Result<Store> {
-        let names =
+    /// Opens the store that has the checkpoint's object format, after checking that the ids in the checkpoint are well-formed.
+    fn open_store_for(&self, checkpoint: &Checkpoint) -> Result<Store> {
+        let ids =
             checkpoint.packs.iter().map(|pack| &pack.name).chain([&checkpoint.commit, &checkpoint.tree]);
-        let within = checkpoint.line.within.iter().flat_map(|within| &within.head);
-        if !names.chain(within).chain(checkpoint.line.anchors.iter().flatten()).all(|name| is_id(name)) {
-            return Err(damaged("one of its ids is not a hash"));
+        // The *lineage* is the data that each checkpoint passes to the next. Its `within` is set if the session works in a
+        // subdirectory of a repository. Its `anchors` are commit ids (see `packs_to_import`).
+        let lineage = &checkpoint.line;
+        let enclosing_repository_head = lineage.within.iter().flat_map(|within| &within.head);
+        if !ids
+            .chain(enclosing_repository_head)
+            .chain(lineage.anchors.iter().flatten())
+            .all(|id| is_object_id(id))
+        {
+            return Err(damaged_error("one of its ids is not a hash"));
         }
-        Store::open(&self.dir, Format::of(&checkpoint.commit))
+        Store::open(&self.dir, Format::of_object_id(&checkpoint.commit))
     }
 
     /// Imports the fetched packs, unless the needed objects are already here.
     pub(crate) fn load(&self, checkpoint: &Checkpoint, need: Need) -> Result<(Store, Manifest)> {
-        let store = self.store_of(checkpoint)?;
-        let read = || {
-            lacking(&store, checkpoint).iter().try_for_each(|pack| self.ingest(&store, pack))?;
-            ready(&store, checkpoint, need)
+        let store = self.open_store_for(checkpoint)?;
+        let import_and_read = || {
+            packs_to_import(&store, checkpoint).iter().try_for_each(|pack| self.import_pack(&store, pack))?;
+            read_manifest_if_complete(&store, checkpoint, need)
         };
-        let manifest = match ready(&store, checkpoint, need).or_else(|_| read()) {
-            Err(Error::Git { .. } | Error::Damaged { .. })
-                if fs::remove_file(store.dir.join(BORROWING)).is_ok() =>
-            {
-                read()
-            }
-            other => other,
-        }?;
+        let manifest =
+            match read_manifest_if_complete(&store, checkpoint, need).or_else(|_| import_and_read()) {
+                // If the store was borrowing, the borrowed objects were not enough. Stop borrowing, and try again with the shared
+                // packs.
+                Err(Error::Git { .. } | Error::Damaged { .. })
+                    if fs::remove_file(store.dir.join(BORROWING_MARKER)).is_ok() =>
+                {
+                    import_and_read()
+                }
+                other => other,
+            }?;
         Ok((store, manifest))
     }
 
-    fn ingest(&self, store: &Store, pack: &Pack) -> Result<()> {
+    fn import_pack(&self, store: &Store, pack: &Pack) -> Result<()> {
         let file = self.pack_path(pack);
         let discard_pack = || {
             fs::remove_file(&file).ok();
             Err(Error::MissingPack { name: pack.name.clone() })
         };
-        if pack::identify(&file, store.format).ok() != Some((pack.name.clone(), pack.bytes)) {
+        if pack::read_name_and_length(&file, store.format).ok() != Some((pack.name.clone(), pack.bytes)) {
             return discard_pack();
         }
-        // Git compares the bytes with the checksum.
+        // `git index-pack` verifies the pack's checksum, and a pack that it rejects is discarded. The exception is an unresolved
+        // delta: then the pack itself is intact, but the store lacks an object on which the pack builds.
+        // `--keep` creates a `.keep` file, which protects the imported pack from pruning.
         match store
             .git("index-pack --stdin --fix-thin --keep")
-            .reading(&file)?
+            .stdin_from(&file)?
             .run()
             .inspect_err(|_| remove_debris(store))
         {
@@ -151,27 +184,32 @@ impl Vault {
         }
     }
 
-    /// Drops the locally created objects that none of the checkpoints in `keep` needs.
+    /// Deletes the locally created objects that none of the checkpoints in `keep` needs.
     pub fn prune(&self, keep: &[&Checkpoint]) -> Result<()> {
         let _lock = self.lock()?;
         for format in
-            [Format::Sha1, Format::Sha256].into_iter().filter(|it| self.dir.join(it.name()).exists())
+            [Format::Sha1, Format::Sha256].into_iter().filter(|format| self.dir.join(format.name()).exists())
         {
             let store = Store::open(&self.dir, format)?;
+            // A checkpoint needs two objects besides its own commit. `floor` is the commit of the latest full checkpoint, which
+            // is one that reuses no earlier checkpoint's packs. `origin` is the tree against which changed files are counted.
             let roots = keep.iter().flat_map(|kept| [&kept.commit, &kept.line.floor, &kept.line.origin]);
-            let mut roots =
-                store.existing(roots.filter(|id| id.len() == format.digits() && is_id(id)), None)?;
-            if prune(&store, &roots).is_err() {
-                // Git stops at a tree that the borrowed repository has dropped. Such a checkpoint must be fetched again anyway.
+            let mut roots = store.existing_ids(
+                roots.filter(|id| id.len() == format.id_hex_digits() && is_object_id(id)),
+                None,
+            )?;
+            if prune_store(&store, &roots).is_err() {
+                // Git fails if a checkpoint refers to a tree that has been deleted from the borrowed repository. Such a
+                // checkpoint is unusable until it is fetched again, so retry without it.
                 remove_debris(&store);
-                roots.retain(|id| store.has_whole(id));
-                prune(&store, &roots)?;
+                roots.retain(|id| store.has_with_all_files(id));
+                prune_store(&store, &roots)?;
             }
         }
         Ok(())
     }
 
-    /// A patch between the work trees, or its summary.
+    /// Returns the patch between the work trees of two checkpoints or, with `stat_only`, its `--stat` summary.
     pub fn diff(&self, from: &Checkpoint, to: &Checkpoint, stat_only: bool) -> Result<Vec<u8>> {
         let _lock = self.lock()?;
         self.load(from, Need::Files)?;
@@ -179,61 +217,75 @@ impl Vault {
         git.args([if stat_only { "--stat" } else { "--patch" }, &from.tree, &to.tree]).run()
     }
 
-    /// Returns the first `most` bytes of the patch, and whether it was cut.
-    pub fn diff_up_to(&self, from: &Checkpoint, to: &Checkpoint, most: usize) -> Result<(Vec<u8>, bool)> {
+    /// Returns the first `max_bytes` bytes of the patch, and whether the patch is longer than that.
+    pub fn diff_up_to(
+        &self,
+        from: &Checkpoint,
+        to: &Checkpoint,
+        max_bytes: usize,
+    ) -> Result<(Vec<u8>, bool)> {
         let _lock = self.lock()?;
         self.load(from, Need::Files)?;
         let git = self.load(to, Need::Files)?.0.git("diff-tree -r -M --no-ext-diff --no-textconv --patch");
-        git.args([&from.tree, &to.tree]).stream(b"", |output| {
+        git.args([&from.tree, &to.tree]).run_streaming(b"", |output| {
             let mut patch = Vec::new();
-            Read::take(&mut *output, most as u64).read_to_end(&mut patch).at(&self.dir)?;
-            Ok((patch, io::copy(output, &mut io::sink()).at(&self.dir)? > 0))
+            Read::take(&mut *output, max_bytes as u64).read_to_end(&mut patch).with_path(&self.dir)?;
+            Ok((patch, io::copy(output, &mut io::sink()).with_path(&self.dir)? > 0))
         })
     }
 
-    /// The files that differ between the work trees.
-    pub fn changes(&self, from: &Checkpoint, to: &Checkpoint) -> Result<Vec<Change>> {
+    /// The files that differ between the work trees of two checkpoints.
+    pub fn changed_files(&self, from: &Checkpoint, to: &Checkpoint) -> Result<Vec<Change>> {
         let _lock = self.lock()?;
         self.load(from, Need::Files)?;
-        changes(&self.load(to, Need::Files)?.0, &from.tree, &to.tree)
+        changed_files(&self.load(to, Need::Files)?.0, &from.tree, &to.tree)
     }
 }
 
 /// The user's repository that contains `dir`.
-pub(crate) fn local(dir: &Path) -> Result<Repository> {
-    let found = dir.canonicalize().ok().map(|dir| Repository::around(&dir)).transpose()?;
+pub(crate) fn find_user_repository(dir: &Path) -> Result<Repository> {
+    let found = dir.canonicalize().ok().map(|dir| Repository::find_enclosing(&dir)).transpose()?;
     found.flatten().ok_or_else(|| Error::NoRepository { path: dir.into() })
 }
 
-fn lacking(store: &Store, checkpoint: &Checkpoint) -> Vec<Pack> {
-    let anchors = checkpoint.line.anchors.clone().filter(|_| store.dir.join(BORROWING).exists());
-    let borrowed = anchors.is_some_and(|tips| store.has_commits(&Reach { tips, ..Reach::default() }));
+/// The checkpoint's packs that the store has not imported, except for shared packs that borrowing makes unnecessary.
+fn packs_to_import(store: &Store, checkpoint: &Checkpoint) -> Vec<Pack> {
+    // A checkpoint lists a few *anchor* commits. If a borrowed repository has them all, the work tree and `HEAD` can be restored
+    // without the shared packs.
+    let anchors = checkpoint.line.anchors.clone().filter(|_| store.dir.join(BORROWING_MARKER).exists());
+    let has_anchors = anchors
+        .is_some_and(|tips| store.has_commits(&ReachableObjects { tips, ..ReachableObjects::default() }));
     let is_here =
-        |pack: &Pack| (pack.shared && borrowed) || store.dir.join("fetched").join(&pack.name).exists();
+        |pack: &Pack| (pack.shared && has_anchors) || store.dir.join("fetched").join(&pack.name).exists();
     checkpoint.packs.iter().filter(|pack| !is_here(pack)).cloned().collect()
 }
 
-/// Returns the manifest if the needed objects are here. Checks on every call, since borrowed objects can disappear without
-/// notice.
-fn ready(store: &Store, checkpoint: &Checkpoint, need: Need) -> Result<Manifest> {
-    let manifest = store.manifest(&checkpoint.commit)?;
-    let commits =
-        manifest.repositories.iter().filter(|state| state.format == store.format).all(|state| match need {
-            Need::Files => true,
-            Need::Heads => store
-                .has_commits(&Reach { tips: state.head.iter().cloned().collect(), ..state.reach.clone() }),
-            Need::Everything => store.has_commits(&state.reach),
-        });
-    if commits && store.has_whole(&checkpoint.commit) {
+/// Returns the manifest if the store has the needed objects. The result is not cached, since borrowed objects can disappear
+/// without notice.
+fn read_manifest_if_complete(store: &Store, checkpoint: &Checkpoint, need: Need) -> Result<Manifest> {
+    let manifest = store.read_manifest(&checkpoint.commit)?;
+    // A repository's `reach` describes the objects that are reachable from all its refs.
+    let has_commits =
+        manifest.repositories.iter().filter(|repository| repository.format == store.format).all(
+            |repository| match need {
+                Need::Files => true,
+                Need::Heads => store.has_commits(&ReachableObjects {
+                    tips: repository.head.iter().cloned().collect(),
+                    ..repository.reach.clone()
+                }),
+                Need::Everything => store.has_commits(&repository.reach),
+            },
+        );
+    if has_commits && store.has_with_all_files(&checkpoint.commit) {
         Ok(manifest)
     } else {
-        Err(damaged("its packs lack objects"))
+        Err(damaged_error("its packs lack objects"))
     }
 }
 
-pub(crate) fn changes(store: &Store, from: &str, to: &str) -> Result<Vec<Change>> {
-    if !is_id(from) {
-        return Err(damaged("one of its ids is not a hash"));
+pub(crate) fn changed_files(store: &Store, from: &str, to: &str) -> Result<Vec<Change>> {
+    if !is_object_id(from) {
+        return Err(damaged_error("one of its ids is not a hash"));
     }
     let output = store.git("diff-tree -r -z --name-status --no-renames").args([from, to]).run()?;
     let change = |(letter, name): (&[u8], &[u8])| {
@@ -242,20 +294,24 @@ pub(crate) fn changes(store: &Store, from: &str, to: &str) -> Result<Vec<Change>
             b"D" => "deleted",
             _ => "modified",
         };
-        Change { path: text(name), kind: kind.into() }
+        Change { path: lossy_string(name), kind: kind.into() }
     };
-    Ok(records(&output).step_by(2).zip(records(&output).skip(1).step_by(2)).map(change).collect())
+    Ok(split_at_nul(&output).step_by(2).zip(split_at_nul(&output).skip(1).step_by(2)).map(change).collect())
 }
 
-fn prune(store: &Store, roots: &BTreeSet<String>) -> Result<()> {
-    store.write("packed-refs", &list(roots.iter().map(|id| format!("{id} refs/keep/{id}")), b'\n'))?;
+fn prune_store(store: &Store, roots: &BTreeSet<String>) -> Result<()> {
+    store.write(
+        "packed-refs",
+        &join_terminated(roots.iter().map(|id| format!("{id} refs/keep/{id}")), b'\n'),
+    )?;
     store.git("prune --expire=now").run()?;
     let dir = store.dir.join("objects/pack");
-    let mut packs = Listing::of(&dir, [Path::new("")]).files;
+    let mut packs = Listing::scan(&dir, [Path::new("")]).files;
     packs.retain(|file| {
-        file.path.ends_with(b".pack") && !dir.join(path(&file.path)).with_extension("keep").exists()
+        file.path.ends_with(b".pack") && !dir.join(bytes_to_path(&file.path)).with_extension("keep").exists()
     });
-    // Repack only when there is much to gain. Otherwise each call would copy the whole tree.
+    // Repack only if there are many packs, or the smaller packs add up to more than half of the largest. Repacking on every
+    // call would copy the whole work tree each time.
     let largest = packs.iter().map(|file| file.size).max().unwrap_or(0);
     if packs.len() > 32 || packs.iter().map(|file| file.size).sum::<u64>() > largest + largest / 2 {
         store.git("repack -a -d -l -n -q --window=0 --no-write-bitmap-index").run()?;
@@ -265,8 +321,8 @@ fn prune(store: &Store, roots: &BTreeSet<String>) -> Result<()> {
 
 /// Removes the debris of a full disk or a power cut: half-written files, and empty files that git would mistake for objects.
 pub(crate) fn remove_debris(store: &Store) {
-    for file in Listing::of(&store.dir, [Path::new("")]).files {
-        let name = text(&file.path);
+    for file in Listing::scan(&store.dir, [Path::new("")]).files {
+        let name = lossy_string(&file.path);
         let is_empty_object = file.size == 0 && name.starts_with("objects/") && !name.ends_with(".keep");
         if is_empty_object || name.contains("/tmp_") || name.starts_with("fast_import_crash") {
             fs::remove_file(store.dir.join(name)).ok();

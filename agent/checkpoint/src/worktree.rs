@@ -1,158 +1,187 @@
-//! Creates a session's own work tree as a clone of one on the same machine. It does not use `git worktree`, because all worktrees
-//! of a repository share one stash.
+//! Gives a coding-agent session a private copy of a git work tree, by cloning a repository on the same machine. This module does
+//! not use `git worktree`, because all worktrees of a repository share one stash.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use crate::config;
-use crate::error::{At, Error, Result};
-use crate::git::{bytes, list, path};
-use crate::hash::open;
-use crate::index::{Index, Tracked};
+use crate::error::{Error, Result, WithPath};
+use crate::git::{bytes_to_path, join_terminated, path_to_bytes};
+use crate::hash::open_content;
+use crate::index::{Index, TrackedPaths};
 use crate::manifest::TreeMetadata;
-use crate::place::{TreeWriter, atomically};
 use crate::repository::{Repository, read_regular_file};
-use crate::state::{STASH, State};
+use crate::state::{RepositoryState, STASH_REF};
 use crate::store::Store;
 use crate::survey::{Listing, Survey};
+use crate::tree_writer::{TreeWriter, create_directory_atomically};
 
-/// Makes `dest` a clone of `source` on a new branch, with the uncommitted work and the ignored files that `.stratavore.yaml`
-/// lists under `carry`. Without git or a repository, it makes a plain copy.
-pub fn worktree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
-    let source = source.canonicalize().at(source)?;
-    let around = match Repository::around(&source) {
+/// Makes `dest` a clone of `source` on a new branch. The clone includes uncommitted work. Of the files that git ignores, it
+/// includes only those that match the `carry` setting in `.stratavore.yaml`. If git is not installed or `source` is not in a
+/// repository, `dest` is a plain copy.
+pub fn clone_work_tree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
+    let source = source.canonicalize().with_path(source)?;
+    let enclosing = match Repository::find_enclosing(&source) {
         Err(Error::NoGit) => None,
         other => other?,
     };
-    let Some(repository) = around else {
-        return atomically(dest, |dir| copy(&source, dir, &dir.canonicalize().at(dir)?));
+    let Some(repository) = enclosing else {
+        return create_directory_atomically(dest, |dir| {
+            copy_directory(&source, dir, &dir.canonicalize().with_path(dir)?)
+        });
     };
-    let name = repository.branch_ref(branch)?;
-    atomically(dest, |dir| {
-        let scratch = tempfile::tempdir_in(dir).at(dir)?;
-        let store = Store::open(&scratch.path().canonicalize().at(dir)?, repository.format)?;
+    let branch_ref = repository.branch_ref(branch)?;
+    create_directory_atomically(dest, |dir| {
+        // Reading a repository's state needs a `Store`, a private git directory for objects. A temporary one is enough here.
+        let scratch = tempfile::tempdir_in(dir).with_path(dir)?;
+        let scratch_store = Store::open(&scratch.path().canonicalize().with_path(dir)?, repository.format)?;
+        // The source is a bare repository, so it has no work tree to copy.
         if repository.git_dir == source {
-            let state = State { index: Index::default(), ..State::read(&repository, b"", &store)?.0 };
-            let clone = clone(&repository, state, dir, &name)?;
+            let state = RepositoryState {
+                index: Index::default(),
+                ..RepositoryState::read(&repository, b"", &scratch_store)?.0
+            };
+            let clone = clone_repository(&repository, state, dir, &branch_ref)?;
             if config::get(&repository.config, "remote.origin.url").is_none() {
                 clone.git("remote add origin").args([&source]).run()?;
             }
             return clone.git("checkout-index -a -u").run().map(drop);
         }
+        // List the files to copy, and find the repositories: the outer one and any that are nested in it.
         let Survey { mut listing, repositories, .. } =
-            Survey::of(&source, Some(repository), Tracked::new(), &store)?;
-        // The destination may lie inside the source.
-        let real = dir.canonicalize().at(dir)?;
-        listing.directories.retain(|found| source.join(path(&found.path)) != real);
-        let mut place = TreeWriter::fresh(dir);
-        listing.directories.iter().try_for_each(|found| place.directory(&found.path))?;
+            Survey::scan(&source, Some(repository), TrackedPaths::new(), &scratch_store)?;
+        // The destination might lie inside the source, and must not be copied into itself.
+        let canonical_dir = dir.canonicalize().with_path(dir)?;
+        listing.directories.retain(|directory| source.join(bytes_to_path(&directory.path)) != canonical_dir);
+        let mut writer = TreeWriter::for_private_directory(dir);
+        listing.directories.iter().try_for_each(|directory| writer.create_directory(&directory.path))?;
         for file in &listing.files {
-            match open(&source, file) {
+            match open_content(&source, file) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                other => place.file(
-                    &file.path,
-                    file.kind,
-                    file.mode,
-                    &mut other.at(&source.join(path(&file.path)))?.1,
-                )?,
+                opened => {
+                    let (_size, mut content) = opened.with_path(&source.join(bytes_to_path(&file.path)))?;
+                    writer.write_file(&file.path, file.kind, file.mode, &mut content)?;
+                }
             }
         }
         for (repository, state) in repositories {
-            let top = place.top(&state.prefix.0)?;
-            clone(&repository, state, &top, &name)?;
+            let root = writer.create_repository_root(&state.prefix.0)?;
+            clone_repository(&repository, state, &root, &branch_ref)?;
         }
-        place.finish(&TreeMetadata::of(&[], &listing.directories))
+        // Set the directories' permissions last, because they might forbid writing.
+        writer.finish(&TreeMetadata::from_entries(&[], &listing.directories))
     })
 }
 
-fn clone(source: &Repository, mut state: State, top: &Path, branch: &str) -> Result<Repository> {
-    // An unfinished merge is kept, since it can end on any branch. A rebase is dropped, since it would return to the source's
-    // branch.
+/// Creates a repository in `root` with the objects of `source`, and with the refs and git index from `state`. Only the outer
+/// repository, whose `state.prefix` (its path within the work tree) is empty, is put on `branch_ref`.
+fn clone_repository(
+    source: &Repository,
+    mut state: RepositoryState,
+    root: &Path,
+    branch_ref: &str,
+) -> Result<Repository> {
+    // `state.files` holds files from `.git`, including those that record an unfinished operation. A merge is kept, since it can
+    // be completed on any branch. A rebase is dropped, since completing it would switch back to the source's branch.
     state.files.retain(|name, _| name.0.starts_with(b"info/") || name.0.starts_with(b"MERGE_"));
-    state.refs.retain(|name, _| name.0 != STASH && !name.0.starts_with(b"refs/bisect/"));
+    state.refs.retain(|name, _| name.0 != STASH_REF && !name.0.starts_with(b"refs/bisect/"));
     if state.prefix.0.is_empty() {
-        // Git cannot have both the branches `a` and `a/b`. Drop the conflicting ones; the source still has them.
+        // Git cannot have both the branches `a` and `a/b`. Drop those that conflict with the new branch; the source still has
+        // them.
         state.refs.retain(|name, _| {
-            !Path::new(branch).starts_with(path(&name.0)) && !path(&name.0).starts_with(branch)
+            !Path::new(branch_ref).starts_with(bytes_to_path(&name.0))
+                && !bytes_to_path(&name.0).starts_with(branch_ref)
         });
-        state.set_branch(branch.as_bytes());
+        state.set_branch(branch_ref.as_bytes());
     }
-    let clone = state.create(top, &config::for_same_machine(&source.config))?;
-    // A concurrent `git gc` may move objects into a new pack, which the next attempt finds.
-    let all = || link(&source.objects(), &clone.objects());
-    all().or_else(|_| all()).or_else(|_| all())?;
-    link(&source.lfs_objects(), &clone.lfs_objects())?;
-    if let Some(alternates) = read_regular_file(&source.objects().join("info/alternates")) {
+    let clone = state.create_repository(root, &config::for_same_machine(&source.config))?;
+    // Try three times: an attempt fails if a concurrent `git gc` moves objects into a new pack, and the next one finds that pack.
+    let link_all = || link_objects(&source.objects_dir(), &clone.objects_dir());
+    link_all().or_else(|_| link_all()).or_else(|_| link_all())?;
+    link_objects(&source.lfs_objects_dir(), &clone.lfs_objects_dir())?;
+    // `info/alternates` lists other directories from which git reads objects. Make its relative paths absolute, so that they work
+    // from the clone. Empty lines, comments and quoted paths are copied unchanged.
+    if let Some(alternates) = read_regular_file(&source.objects_dir().join("info/alternates")) {
         let lines = alternates.split(|byte| *byte == b'\n');
         let absolute = lines.map(|line| match line {
             [] | [b'#' | b'"', ..] => line.to_vec(),
-            _ => bytes(&source.objects().join(path(line))).to_vec(),
+            _ => path_to_bytes(&source.objects_dir().join(bytes_to_path(line))).to_vec(),
         });
-        fs::write(clone.objects().join("info/alternates"), list(absolute, b'\n')).at(top)?;
+        fs::write(clone.objects_dir().join("info/alternates"), join_terminated(absolute, b'\n'))
+            .with_path(root)?;
     }
     state.index.write(&clone, state.head.as_deref())?;
     Ok(clone)
 }
 
 /// Hard-links the object files, or copies them if that fails. Objects never change, so two repositories can share the files.
-fn link(from: &Path, to: &Path) -> Result<()> {
-    let listing = Listing::of(from, [Path::new("")]);
-    listing.directories.iter().try_for_each(|found| fs::create_dir_all(to.join(path(&found.path)))).at(to)?;
+fn link_objects(from: &Path, to: &Path) -> Result<()> {
+    let listing = Listing::scan(from, [Path::new("")]);
+    listing
+        .directories
+        .iter()
+        .try_for_each(|directory| fs::create_dir_all(to.join(bytes_to_path(&directory.path))))
+        .with_path(to)?;
     for file in listing.files.iter().filter(|file| !file.path.starts_with(b"info/")) {
-        let (from, to) = (from.join(path(&file.path)), to.join(path(&file.path)));
+        let (from, to) = (from.join(bytes_to_path(&file.path)), to.join(bytes_to_path(&file.path)));
         if fs::hard_link(&from, &to).is_err_and(|error| error.kind() != ErrorKind::AlreadyExists) {
-            fs::copy(&from, &to).inspect_err(|_| drop(fs::remove_file(&to))).at(&to)?;
+            fs::copy(&from, &to).inspect_err(|_| drop(fs::remove_file(&to))).with_path(&to)?;
         }
     }
     Ok(())
 }
 
 /// Copies a directory recursively, except for `skip` and special files such as sockets.
-fn copy(from: &Path, to: &Path, skip: &Path) -> Result<()> {
-    for entry in fs::read_dir(from).at(from)? {
-        let entry = entry.at(from)?;
+fn copy_directory(from: &Path, to: &Path, skip: &Path) -> Result<()> {
+    for entry in fs::read_dir(from).with_path(from)? {
+        let entry = entry.with_path(from)?;
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         let result: io::Result<()> = match entry.metadata() {
-            Ok(found) if found.is_dir() && from != skip => {
-                fs::create_dir(&to).at(&to)?;
-                copy(&from, &to, skip)?;
-                fs::set_permissions(&to, found.permissions())
+            Ok(metadata) if metadata.is_dir() && from != skip => {
+                fs::create_dir(&to).with_path(&to)?;
+                copy_directory(&from, &to, skip)?;
+                fs::set_permissions(&to, metadata.permissions())
             }
-            Ok(found) if found.is_symlink() => {
+            Ok(metadata) if metadata.is_symlink() => {
                 fs::read_link(&from).and_then(|target| std::os::unix::fs::symlink(target, &to))
             }
-            Ok(found) if found.is_file() => fs::copy(&from, &to).map(drop),
+            Ok(metadata) if metadata.is_file() => fs::copy(&from, &to).map(drop),
             other => other.map(drop),
         };
         match result {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error).at(&from),
-            other => other.at(&to)?,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error).with_path(&from),
+            other => other.with_path(&to)?,
         }
     }
     Ok(())
 }
 
-/// Puts a restored tree on a new branch without touching files. Does nothing without git, or in a merge, rebase or the
-/// like. If the name is taken, the commit that had it stays in the branch's reflog.
-pub fn branch(tree: &Path, name: &str) -> Result<()> {
-    let repository = match Repository::at(&tree.canonicalize().at(tree)?) {
+/// Puts the work tree `tree`, which was restored from a saved copy, on a new branch without changing any file. Does nothing if
+/// git or the repository is missing, or if an operation such as a merge or rebase is in progress. If a branch called `name`
+/// exists, it is moved to the current commit, and its previous commit stays in its reflog.
+pub fn switch_to_new_branch(tree: &Path, name: &str) -> Result<()> {
+    let repository = match Repository::open_work_tree(&tree.canonicalize().with_path(tree)?) {
         Ok(Some(repository)) => repository,
         Ok(None) | Err(Error::NoGit) => return Ok(()),
         Err(error) => return Err(error),
     };
-    let full = repository.branch_ref(name)?;
-    let busy = "MERGE_HEAD CHERRY_PICK_HEAD REVERT_HEAD BISECT_START rebase-merge rebase-apply sequencer";
-    if busy.split(' ').any(|file| repository.git_dir.join(file).exists()) {
+    let branch_ref = repository.branch_ref(name)?;
+    let in_progress_markers =
+        "MERGE_HEAD CHERRY_PICK_HEAD REVERT_HEAD BISECT_START rebase-merge rebase-apply sequencer";
+    if in_progress_markers.split(' ').any(|file| repository.git_dir.join(file).exists()) {
         return Ok(());
     }
-    // Given a user name and address, git does not look up the machine's name in DNS.
-    let git = |words| {
-        repository.query(words).set("user.name", "Stratavore").set("user.email", "stratavore@localhost")
+    // Set a user name and an email address, so that git does not look up the machine's name in DNS to make up an address.
+    let git = |arguments| {
+        repository
+            .query(arguments)
+            .with_config("user.name", "Stratavore")
+            .with_config("user.email", "stratavore@localhost")
     };
     if let Some(head) = repository.resolve("HEAD")? {
-        git("update-ref --create-reflog").args([&full, &head]).run()?;
+        git("update-ref --create-reflog").args([&branch_ref, &head]).run()?;
     }
-    git("symbolic-ref HEAD").args([&full]).run().map(drop)
+    git("symbolic-ref HEAD").args([&branch_ref]).run().map(drop)
 }

@@ -1,6 +1,12 @@
-//! Decides whether a runner's model request may be sent now. A request waits while the provider's rate limit lasts, or until the
-//! host has a grant for it: a part of a budget that the host may spend without asking the cluster. The agent writes the grants to
-//! the runner's `terms` file. An admitted request gets a slot in the ledger, the file that records what each request has cost.
+//! Decides whether the model proxy can send a runner's request to the provider of an AI model now. A runner is a command that the
+//! cluster runs on this host, usually a coding agent.
+//!
+//! A request waits while the provider's rate limit lasts. It also waits until a *grant* covers it. A grant is a part of a
+//! spending budget that the host is allowed to use without asking the cluster. The host agent (the daemon on this host) gets the
+//! grants from the cluster, and writes them to the runner's `terms` file, where they are named `allowances`.
+//!
+//! An admitted request gets a record, a `Slot`, in the *ledger*: the file that says what each request has cost. Each process of
+//! the proxy writes its own ledger for each runner.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,66 +17,74 @@ use stratavore_proto::v1::{Price, RateLimit, Usage, UsageItem};
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS, Waiting};
 use crate::ledger::{Ledger, Position, Slot, Tally};
 use crate::usage::{Counter, Tokens, cost, price_of};
-use crate::{Clocks, Dir, ENDED, IsOver, Route, locked, random};
+use crate::{Clocks, Dir, HasRunnerEnded, RUNNER_ENDED_MESSAGE, Route, lock_ignoring_poison, random_bytes};
 
 /// The most models whose rate limits are remembered for one runner.
 const LIMITS_MAX: usize = 16;
 
 /// The state that one process of the proxy keeps for a runner.
 #[derive(Debug)]
-pub struct Runner {
+pub struct RunnerContext {
     pub(crate) name: String,
+    /// The provider accounts and URLs that the runner uses.
     pub(crate) route: Route,
+    /// The runner's directory, inside the proxy's directory `dir`.
     pub(crate) path: PathBuf,
     dir: Dir,
-    is_over: IsOver,
+    has_ended: HasRunnerEnded,
     clocks: Clocks,
     /// This process's ledger, and the sums over all ledgers of the runner. Locked on blocking threads only.
     accounting: Mutex<(Option<Ledger>, Tally)>,
-    /// The current content of the file `waiting`, which tells the agent that a request is waiting.
-    shown: Mutex<Option<Waiting>>,
+    /// The current content of the file `waiting`, which tells the host agent that a request is waiting.
+    published_waiting: Mutex<Option<Waiting>>,
 }
 
 /// A request, from its arrival until the provider has accepted it.
 #[derive(Debug)]
-pub struct Ticket {
-    pub runner: Arc<Runner>,
+pub struct PendingRequest {
+    pub runner: Arc<RunnerContext>,
+    /// Identifies the request. The files `waiting` and `terms` store this number in their field `request_number`.
     pub number: u64,
+    /// The model and the provider account to which the cost is charged.
     pub item: UsageItem,
+    /// The number of input tokens, estimated from the size of the request.
     pub estimate: Tokens,
+    /// The most output tokens that the response can have.
     pub output_max: u64,
 }
 
 #[derive(Debug)]
 pub enum AdmitDecision {
-    Go(Box<Entry>),
+    Admitted(Box<LedgerEntry>),
     /// The provider's rate limit lasts until this time, in milliseconds since boot.
     Throttled(u64),
     /// No grant covers the request. It must wait for one.
-    Parked,
+    AwaitsGrant,
     Refused(String),
 }
 
-impl Runner {
-    pub fn load(dir: &Dir, name: &str, is_over: IsOver, clocks: Clocks) -> Option<Self> {
+impl RunnerContext {
+    pub fn load(dir: &Dir, name: &str, has_ended: HasRunnerEnded, clocks: Clocks) -> Option<Self> {
         Some(Self {
             name: name.into(),
             route: dir.route(name)?,
-            path: dir.of(name),
+            path: dir.runner_dir(name),
             dir: dir.clone(),
-            is_over,
+            has_ended,
             clocks,
             accounting: Mutex::default(),
-            shown: Mutex::default(),
+            published_waiting: Mutex::default(),
         })
     }
 
-    /// Saves a rate limit that the provider has reported, for the agent and for the next process of the proxy.
+    /// Saves a rate limit that the provider has reported, so that the host agent and the next process of the proxy know it.
     pub(crate) fn save_limit(&self, mut limit: RateLimit) -> io::Result<()> {
         let (_lock, path) = (files::lock(&self.path)?, self.path.join(LIMITS));
         let Limits { mut all } = files::read(&path)?;
-        if let Some(at) = all.iter().position(|it| it.account == limit.account && it.model == limit.model) {
-            limit.until_ms = limit.until_ms.max(all.remove(at).until_ms);
+        if let Some(index) =
+            all.iter().position(|old| old.account == limit.account && old.model == limit.model)
+        {
+            limit.until_ms = limit.until_ms.max(all.remove(index).until_ms);
         }
         all.insert(0, limit);
         all.truncate(LIMITS_MAX);
@@ -78,112 +92,132 @@ impl Runner {
     }
 }
 
-impl Ticket {
-    /// Checks the request against rate limits and grants, and records it in the ledger if it may go. `not_before` is the end of a
-    /// rate limit that this process already knows, in milliseconds since boot. Blocks. The caller must sync the entry to disk.
+impl PendingRequest {
+    /// Checks the request against rate limits and grants, and records it in the ledger if it is admitted. `not_before` is the end
+    /// of a rate limit that this process already knows, in milliseconds since boot.
+    ///
+    /// This function blocks on file I/O. The caller must sync the returned ledger entry to disk.
     pub fn admit(&self, not_before: u64) -> io::Result<AdmitDecision> {
-        let Runner { name, path, dir, is_over, clocks, accounting, .. } = &*self.runner;
+        let RunnerContext { name, path, dir, has_ended, clocks, accounting, .. } = &*self.runner;
         let Clocks { boot_ms, unix_ms } = clocks;
         // Nothing is sent for a runner that has ended, however long the request has waited (rule S8 in docs/protocol.md).
-        if is_over(dir, name) {
-            return Ok(AdmitDecision::Refused(ENDED.into()));
+        if has_ended(dir, name) {
+            return Ok(AdmitDecision::Refused(RUNNER_ENDED_MESSAGE.into()));
         }
-        let (mut accounting, _lock) = (locked(accounting), files::lock(path)?);
+        let (mut accounting, _lock) = (lock_ignoring_poison(accounting), files::lock(path)?);
         let (terms, limits): (Terms, Limits) =
             (files::read(&path.join(TERMS))?, files::read(&path.join(LIMITS))?);
-        let waits = limits.all.iter().chain(&terms.given.waits);
-        let own = waits.filter(|it| it.account == self.item.account && it.model == self.item.model);
-        let (until_ms, now) = (own.map(|it| it.until_ms).fold(not_before, u64::max), boot_ms());
+        // `limits` holds the rate limits that this runner has hit, and `waits` holds those that the cluster knows of.
+        let rate_limits = limits.all.iter().chain(&terms.from_cluster.waits);
+        let applicable =
+            rate_limits.filter(|limit| limit.account == self.item.account && limit.model == self.item.model);
+        let (until_ms, now) = (applicable.map(|limit| limit.until_ms).fold(not_before, u64::max), boot_ms());
         if now < until_ms {
             self.publish_waiting(Waiting { until_ms, ..Waiting::default() }, now)?;
             return Ok(AdmitDecision::Throttled(until_ms));
         }
         let price = price_of(&dir.prices(), &self.item.model);
-        let (usage, (ledger, tally)) = (self.estimate.priced(price), &mut *accounting);
-        if !terms.given.allowances.is_empty() {
-            tally.refresh(path, false)?;
+        let (usage, (ledger, tally)) = (self.estimate.to_usage(price), &mut *accounting);
+        if !terms.from_cluster.allowances.is_empty() {
+            let sync_to_disk = false;
+            tally.refresh(path, sync_to_disk)?;
         }
-        let need = cost(&self.item, usage);
-        if !terms.covers(tally.taken(), need, now) {
-            if terms.given.stop && terms.ticket == self.number {
-                return Ok(AdmitDecision::Refused(terms.given.refusal));
+        let needed = cost(&self.item, usage);
+        if !terms.covers(tally.spent_and_reserved(), needed, now) {
+            // `stop` is set if the cluster has refused a grant and the request must fail instead of waiting. That applies only to
+            // the request that `terms.request_number` names. Any other request waits for its own answer from the cluster.
+            if terms.from_cluster.stop && terms.request_number == self.number {
+                return Ok(AdmitDecision::Refused(terms.from_cluster.refusal));
             }
-            let parked = if terms.given.stop { String::new() } else { terms.given.refusal };
-            self.publish_waiting(Waiting { need: Some(need), parked, ..Waiting::default() }, now)?;
-            return Ok(AdmitDecision::Parked);
+            // Without `stop`, a refusal means that the request keeps waiting. Its text is then published as the reason.
+            let refusal = if terms.from_cluster.stop { String::new() } else { terms.from_cluster.refusal };
+            self.publish_waiting(Waiting { need: Some(needed), refusal, ..Waiting::default() }, now)?;
+            return Ok(AdmitDecision::AwaitsGrant);
         }
-        // Reserve the most that this response can cost, so that only one request per session can exceed the budget.
-        let most = cost(&self.item, Tokens { output: self.output_max, ..self.estimate }.priced(price));
+        // The check above used only the estimate, so this request might overshoot the grant. The slot therefore reserves the most
+        // that the request can cost. Concurrent requests count that reservation, so at most one request of this runner can
+        // overshoot.
+        let max_cost = cost(&self.item, Tokens { output: self.output_max, ..self.estimate }.to_usage(price));
         let item = UsageItem { estimated: true, unpriced: price.is_none(), ..self.item.clone() };
-        let slot = Slot { item, usage, unix_ms: unix_ms(), running: Some(most) };
+        let slot = Slot { item, usage, unix_ms: unix_ms(), reserved: Some(max_cost) };
         let ledger = match ledger {
             Some(ledger) => ledger,
-            None => ledger.insert(Ledger::open(path, &format!("{:x}", u64::from_le_bytes(random()?)))?),
+            None => ledger.insert(Ledger::open(path, &format!("{:x}", u64::from_le_bytes(random_bytes()?)))?),
         };
-        let entry = Entry { position: ledger.append(&slot)?, slot, price, counter: None };
+        let entry = LedgerEntry { position: ledger.append(&slot)?, slot, price, counter: None };
         self.clear_waiting();
-        Ok(AdmitDecision::Go(Box::new(entry)))
+        Ok(AdmitDecision::Admitted(Box::new(entry)))
     }
 
-    /// Tells the agent, through the file `waiting`, that this request waits. The file names one request at a time. A request that
-    /// needs a grant has priority, since the agent must ask for one.
+    /// Tells the host agent, through the file `waiting`, that this request waits. The file names one request at a time. A request
+    /// that needs a grant takes priority over one that waits for a rate limit, since the host agent must ask the cluster for the
+    /// grant.
     fn publish_waiting(&self, waiting: Waiting, now: u64) -> io::Result<()> {
-        let (mut shown, mut new) = (locked(&self.runner.shown), Waiting { ticket: self.number, ..waiting });
-        if let Some(old) = &*shown {
+        let (mut published_waiting, mut new) = (
+            lock_ignoring_poison(&self.runner.published_waiting),
+            Waiting { request_number: self.number, ..waiting },
+        );
+        if let Some(old) = &*published_waiting {
             new.written_ms = old.written_ms;
-            let is_behind = old.ticket != new.ticket && (old.need.is_some() || new.need.is_none());
-            if is_behind || (*old == new && now < old.written_ms + WAITING_RENEW_MS) {
+            let must_yield =
+                old.request_number != new.request_number && (old.need.is_some() || new.need.is_none());
+            // Even an unchanged file is rewritten every `WAITING_RENEW_MS`, because the host agent ignores an old file.
+            if must_yield || (*old == new && now < old.written_ms + WAITING_RENEW_MS) {
                 return Ok(());
             }
         }
-        files::write(&self.runner.path.join(WAITING), shown.insert(Waiting { written_ms: now, ..new }))
+        files::write(
+            &self.runner.path.join(WAITING),
+            published_waiting.insert(Waiting { written_ms: now, ..new }),
+        )
     }
 
     /// Removes the file `waiting` if it names this request.
     fn clear_waiting(&self) {
-        let mut shown = locked(&self.runner.shown);
-        if shown.take_if(|shown| shown.ticket == self.number).is_some() {
+        let mut published_waiting = lock_ignoring_poison(&self.runner.published_waiting);
+        if published_waiting.take_if(|waiting| waiting.request_number == self.number).is_some() {
             std::fs::remove_file(self.runner.path.join(WAITING)).ok();
         }
     }
 }
 
-impl Drop for Ticket {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         self.clear_waiting();
     }
 }
 
-/// A request in the ledger. Dropping this finalizes it with the usage known by then.
+/// A request in the ledger. Dropping this value finalizes the record with the usage known by then.
 #[derive(Debug)]
-pub struct Entry {
+pub struct LedgerEntry {
     pub(crate) position: Position,
     slot: Slot,
     price: Option<Price>,
-    /// `None` while the provider cannot have charged anything.
+    /// Counts the tokens in the response. While it is `None`, the provider has charged nothing for the request.
     pub counter: Option<Counter>,
 }
 
-impl Entry {
-    /// Feeds the next chunk of the response, or its end; returns whether the count is final.
-    pub fn follow(&mut self, chunk: Option<&[u8]>) -> bool {
+impl LedgerEntry {
+    /// Counts the tokens in the next chunk of the response. `None` marks the end of the response. Returns whether the count is
+    /// final.
+    pub fn count_chunk(&mut self, chunk: Option<&[u8]>) -> bool {
         let Some(counter) = &mut self.counter else { return true };
-        let before = counter.reported;
+        let before = counter.tokens;
         match chunk {
             Some(chunk) => counter.push(chunk),
-            None => counter.flush(),
+            None => counter.parse_buffer(),
         }
-        let is_over = counter.is_over || chunk.is_none();
-        // Write the partial count, which is better than the estimate if this process is killed.
-        if counter.reported != before && !is_over {
+        let is_final = counter.has_final_event || chunk.is_none();
+        // Write the partial count, so that the ledger has a better figure than the estimate if this process is killed.
+        if counter.tokens != before && !is_final {
             self.write();
         }
-        is_over
+        is_final
     }
 
     fn write(&mut self) {
         (self.slot.usage, self.slot.item.estimated) = match self.counter.as_ref().map(Counter::count) {
-            Some((tokens, estimated)) => (tokens.priced(self.price), estimated),
+            Some((tokens, estimated)) => (tokens.to_usage(self.price), estimated),
             None => (Usage::default(), false),
         };
         // If the write fails, the estimate stays in the ledger. The response is still relayed, since it is paid for anyway.
@@ -191,9 +225,9 @@ impl Entry {
     }
 }
 
-impl Drop for Entry {
+impl Drop for LedgerEntry {
     fn drop(&mut self) {
-        self.slot.running = None;
+        self.slot.reserved = None;
         self.write();
     }
 }

@@ -1,17 +1,22 @@
-//! The model proxy of a host: it holds the API keys, counts what sessions spend, and makes requests wait for budgets and for
-//! the limits of providers. See docs/budgets.md.
+//! The model proxy, a process on each host. *Runners*, the commands that the cluster runs there, send their requests for language
+//! models through it. The proxy holds the API keys and counts what each runner spends. It delays a request while a budget is used
+//! up or the model provider's rate limit is reached. See docs/budgets.md.
 //!
-//! The agent and the proxy share only files, so either may die at any time. A grant is a part of a budget that the host may spend
-//! without asking the cluster.
+//! The proxy and the host agent (the daemon on each host) communicate only through the files below, so each survives a crash of
+//! the other. A *grant* is a part of a budget that the host is allowed to spend without asking the cluster.
 //!
 //! ```text
-//! lock, port, program        the listening socket, and the binary to run     written by the agent
-//! prices                     the cluster's price list                        the agent
-//! routes/RUNNER/route        where its requests go                           the agent
-//!               terms        its grants                                      the agent
-//!               ledger-ID    its requests, a file for each proxy process     the proxy
-//!               waiting      its oldest request that waits                   the proxy
-//!               limits       the rate limits that the provider last reported the proxy
+//! FILE             WRITTEN BY   PURPOSE
+//! lock             host agent   locked while a proxy is running
+//! port             host agent   the port on which the proxy listens
+//! program          host agent   identifies the executable that the proxy should run
+//! prices           host agent   the cluster's price list
+//! routes/RUNNER/
+//!     route        host agent   where the runner's requests go
+//!     terms        host agent   the runner's grants
+//!     ledger-ID    proxy        the ledger, a record of the runner's requests; one file for each proxy process
+//!     waiting      proxy        the runner's oldest request that is being delayed
+//!     limits       proxy        the rate limits that the provider last reported
 //! ```
 
 mod admit;
@@ -31,24 +36,29 @@ pub mod watchdog;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use files::{Dir, Waiting};
-pub use report::{Reporter, estimate};
-pub use route::{Provider, Route, Variables, choose_accounts, is_login, set_aside};
+pub use report::{Reporter, record_estimated_usage};
+pub use route::{Provider, Route, Variables, choose_accounts, is_credential_variable, take_explicit_logins};
 
-/// Tells whether the runner of this name has ended, or has reached the deadline by which it must stop without contact to the
-/// cluster. No request is sent for it after that (rule S8 in docs/protocol.md).
-pub type IsOver = fn(&Dir, &str) -> bool;
+/// A function that tells whether the named runner has ended. [`Dir`] is the directory with the files listed above. The proxy
+/// forwards no requests for an ended runner (rule S8 in docs/protocol.md).
+///
+/// Some runners must stop when their host has been out of contact with the cluster for too long. Such a runner counts as ended
+/// from that moment on.
+pub type HasRunnerEnded = fn(&Dir, &str) -> bool;
 
-/// The logic that admits, counts and reports requests without a socket, for callers that run it on a clock other than the machine's: the
-/// simulation in `chaos/sim`.
+/// The parts of the proxy that admit requests and count their usage. They need no socket, and are exported so that the
+/// simulation in `chaos/sim` can run them on a simulated clock.
 pub mod sans_io {
-    pub use crate::admit::{AdmitDecision, Entry, Runner, Ticket};
+    pub use crate::admit::{AdmitDecision, LedgerEntry, PendingRequest, RunnerContext};
     pub use crate::usage::{Counter, Tokens};
 }
 
 /// A host's clocks.
 #[derive(Debug, Clone, Copy)]
 pub struct Clocks {
+    /// Milliseconds since the host booted.
     pub boot_ms: fn() -> u64,
+    /// Milliseconds since 1970.
     pub unix_ms: fn() -> u64,
 }
 
@@ -56,10 +66,11 @@ impl Clocks {
     const SYSTEM: Self = Self { boot_ms, unix_ms };
 }
 
-/// Why a request fails when [`IsOver`] says so.
-const ENDED: &str = "the session has ended on this host";
+/// The error message for a request whose runner has ended. It says "session" because that is what users call a runner that runs
+/// a coding agent.
+const RUNNER_ENDED_MESSAGE: &str = "the session has ended on this host";
 
-/// CLOCK_BOOTTIME, which all processes of a host share and nobody sets.
+/// Reads `CLOCK_BOOTTIME` in milliseconds. That clock is the same for all processes of a host, and cannot be set.
 fn boot_ms() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     now.tv_sec.unsigned_abs() * 1000 + now.tv_nsec.unsigned_abs() / 1_000_000
@@ -69,17 +80,18 @@ fn unix_ms() -> u64 {
     jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
 }
 
-fn random<const N: usize>() -> std::io::Result<[u8; N]> {
+fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| std::io::Error::other(error.to_string()))?;
     Ok(bytes)
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Shortens a name so that it fits a 512-byte record of the ledger, and replaces control characters.
-fn name(text: &str) -> String {
+/// Shortens a name, such as that of a model, so that it fits into a 512-byte record of the ledger. Also replaces control
+/// characters with spaces.
+fn sanitize_name(text: &str) -> String {
     text[..text.floor_char_boundary(128)].replace(char::is_control, " ")
 }

@@ -1,4 +1,7 @@
-//! Parses the provider's rate limits from response headers. No I/O.
+//! Parses the rate limits that a model provider, such as Anthropic or OpenAI, reports in its response headers. They are used by
+//! the proxy that forwards the requests of coding agents to the provider. This module does no I/O.
+//!
+//! A *window* is one limit over one time span, such as tokens per minute or a subscription's allowance for five hours.
 
 use http::HeaderMap;
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -7,27 +10,30 @@ use stratavore_proto::v1::RateWindow;
 
 /// The shortest wait, so that a provider that keeps answering "retry now" is not asked in a tight loop.
 const WAIT_MS_MIN: u64 = 1000;
-/// The longest rate-limit window is a week. A refusal with a longer wait is passed on to the user instead.
+/// The longest wait: one day more than the longest window, which is a week. If a response asks for a longer wait, the proxy
+/// passes the response on to the coding agent instead of waiting and retrying.
 const WAIT_MS_MAX: u64 = 8 * 86_400_000;
 const WINDOWS_MAX: usize = 16;
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-fn number(headers: &HeaderMap, name: &str) -> Option<f64> {
-    text(headers, name)?.parse().ok().filter(|number| *number >= 0.0)
+fn header_number(headers: &HeaderMap, name: &str) -> Option<f64> {
+    header_text(headers, name)?.parse().ok().filter(|number| *number >= 0.0)
 }
 
-/// The milliseconds until the time in the header `name`. An absolute time is compared with the response's `date` header, since
-/// the host's clock may be wrong.
-fn from_now(headers: &HeaderMap, name: &str, unix_ms: u64) -> Option<u64> {
-    let date =
+/// The milliseconds until the time that the header `name` gives, as a date, a Unix time or a duration. An absolute time is
+/// compared with the response's `date` header, because this machine's clock might be wrong. `now_unix_ms`, the time by that
+/// clock, is used only if there is no valid `date` header.
+fn ms_until_header_time(headers: &HeaderMap, name: &str, now_unix_ms: u64) -> Option<u64> {
+    let parse_date =
         |text: &str| DateTimeParser::new().parse_timestamp(text).or_else(|_| text.parse::<Timestamp>()).ok();
-    let now =
-        text(headers, "date").and_then(date).map_or_else(|| unix_ms.cast_signed(), Timestamp::as_millisecond);
-    let reported = text(headers, name)?;
-    let ms = match (number(headers, name), date(reported)) {
+    let now = header_text(headers, "date")
+        .and_then(parse_date)
+        .map_or_else(|| now_unix_ms.cast_signed(), Timestamp::as_millisecond);
+    let reported = header_text(headers, name)?;
+    let ms = match (header_number(headers, name), parse_date(reported)) {
         // A number this large is a Unix time.
         (Some(seconds), _) if seconds > 1e9 => ((seconds * 1e3) as i64).saturating_sub(now),
         (Some(seconds), _) => (seconds * 1e3).ceil() as i64,
@@ -37,34 +43,53 @@ fn from_now(headers: &HeaderMap, name: &str, unix_ms: u64) -> Option<u64> {
     Some(ms.try_into().unwrap_or(0))
 }
 
-/// How long a rate-limit response says to wait; `None` for any other response.
-pub(crate) fn wait_ms(status: u16, headers: &HeaderMap, unix_ms: u64) -> Option<u64> {
-    // Every response names the end of a subscription's window, so that time counts only if the status header says "rejected".
-    let is_spent = text(headers, "anthropic-ratelimit-unified-status") == Some("rejected");
-    let reset = || from_now(headers, "anthropic-ratelimit-unified-reset", unix_ms).filter(|_| is_spent);
-    let exact = number(headers, "retry-after-ms").map(|ms| ms.ceil() as u64);
-    let wait = exact.or_else(|| from_now(headers, "retry-after", unix_ms)).or_else(reset)?;
+/// How long a response with status 429 (too many requests) or 529 (overloaded) says to wait. Returns `None` for any other status,
+/// and if the wait is missing or longer than [`WAIT_MS_MAX`].
+pub(crate) fn requested_wait_ms(status: u16, headers: &HeaderMap, now_unix_ms: u64) -> Option<u64> {
+    // For an Anthropic subscription, even a successful response says when the window resets. That time is a reason to wait only
+    // if the `unified-status` header says "rejected", which means that the allowance is used up.
+    let is_used_up = header_text(headers, "anthropic-ratelimit-unified-status") == Some("rejected");
+    let ms_until_reset = || {
+        ms_until_header_time(headers, "anthropic-ratelimit-unified-reset", now_unix_ms).filter(|_| is_used_up)
+    };
+    let retry_after_ms = header_number(headers, "retry-after-ms").map(|ms| ms.ceil() as u64);
+    let wait = retry_after_ms
+        .or_else(|| ms_until_header_time(headers, "retry-after", now_unix_ms))
+        .or_else(ms_until_reset)?;
     (matches!(status, 429 | 529) && wait <= WAIT_MS_MAX).then_some(wait.max(WAIT_MS_MIN))
 }
 
-/// How much is left of each rate-limit window. Reset times are in milliseconds since boot.
-pub(crate) fn windows(headers: &HeaderMap, unix_ms: u64, boot_ms: u64) -> Vec<RateWindow> {
-    let window = |header: &str| {
+/// Returns how much is left of each window, and when it resets. Reset times are in milliseconds since this machine booted, or 0
+/// if unknown.
+pub(crate) fn parse_windows(
+    headers: &HeaderMap,
+    now_unix_ms: u64,
+    now_since_boot_ms: u64,
+) -> Vec<RateWindow> {
+    let parse_window = |header: &str| {
         let rest =
             header.strip_prefix("anthropic-ratelimit-").or_else(|| header.strip_prefix("x-ratelimit-"))?;
-        let (word, left) = if rest.contains("remaining") {
-            ("remaining", number(headers, header)? / number(headers, &header.replace("remaining", "limit"))?)
+        // A window is reported either by a `remaining` header with a matching `limit` header, or by a `utilization` header with
+        // the used fraction. The other headers of the window have the same name with that word replaced.
+        let (measure, fraction_left) = if rest.contains("remaining") {
+            (
+                "remaining",
+                header_number(headers, header)?
+                    / header_number(headers, &header.replace("remaining", "limit"))?,
+            )
         } else {
-            ("utilization", 1.0 - number(headers, header).filter(|_| rest.ends_with("utilization"))?)
+            ("utilization", 1.0 - header_number(headers, header).filter(|_| rest.ends_with("utilization"))?)
         };
         Some(RateWindow {
-            name: crate::name(rest.replace(word, "").trim_start_matches("unified").trim_matches('-')),
-            percent_left: (left.min(1.0) * 100.0).round() as u32,
-            resets_ms: from_now(headers, &header.replace(word, "reset"), unix_ms)
-                .map_or(0, |ms| boot_ms.saturating_add(ms)),
+            name: crate::sanitize_name(
+                rest.replace(measure, "").trim_start_matches("unified").trim_matches('-'),
+            ),
+            percent_left: (fraction_left.min(1.0) * 100.0).round() as u32,
+            resets_ms: ms_until_header_time(headers, &header.replace(measure, "reset"), now_unix_ms)
+                .map_or(0, |ms| now_since_boot_ms.saturating_add(ms)),
         })
     };
-    headers.keys().filter_map(|name| window(name.as_str())).take(WINDOWS_MAX).collect()
+    headers.keys().filter_map(|name| parse_window(name.as_str())).take(WINDOWS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -80,9 +105,9 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_counts_from_the_answers_date() {
+    fn the_wait_is_measured_from_the_date_header_of_the_response() {
         let reset = "anthropic-ratelimit-unified-reset: 1767225660";
-        for (status, lines, wanted) in [
+        for (status, lines, expected) in [
             (429, &["retry-after: 90"][..], Some(90_000)),
             (529, &["retry-after: Thu, 01 Jan 2026 03:00:00 GMT"], Some(10_800_000)),
             (429, &[reset, "anthropic-ratelimit-unified-status: rejected"], Some(60_000)),
@@ -92,12 +117,12 @@ mod tests {
             (429, &["retry-after: inf"], None),
             (200, &["retry-after: 5"], None),
         ] {
-            assert_eq!(wait_ms(status, &headers(lines), 5), wanted, "{lines:?}");
+            assert_eq!(requested_wait_ms(status, &headers(lines), 5), expected, "{lines:?}");
         }
     }
 
     #[test]
-    fn windows_of_keys_and_of_subscriptions_are_read() {
+    fn windows_of_api_keys_and_of_subscriptions_are_read() {
         let all = headers(&[
             "anthropic-ratelimit-input-tokens-limit: 200",
             "anthropic-ratelimit-input-tokens-remaining: 50",
@@ -107,9 +132,11 @@ mod tests {
             "x-ratelimit-remaining-requests: 4",
             "x-ratelimit-reset-requests: 6m0s",
         ]);
-        let found = windows(&all, 5, 1);
-        let found: Vec<_> =
-            found.iter().map(|it| (it.name.as_str(), it.percent_left, it.resets_ms)).collect();
+        let found = parse_windows(&all, 5, 1);
+        let found: Vec<_> = found
+            .iter()
+            .map(|window| (window.name.as_str(), window.percent_left, window.resets_ms))
+            .collect();
         assert_eq!(found, [("input-tokens", 25, 2001), ("5h", 10, 0), ("requests", 40, 360_001)]);
     }
 }

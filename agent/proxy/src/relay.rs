@@ -1,6 +1,11 @@
-//! Relays one model request from a runner's program to the provider, and returns the response unchanged. The request first waits
-//! until rate limits and budgets admit it, and is recorded in the ledger, the file of what each request has cost. When the
-//! program disconnects, the work is dropped at whatever stage it is in.
+//! Relays one model request from a coding agent to the model provider, and returns the response unchanged. The coding agent runs
+//! in a *runner*, a command that the cluster has started on this host.
+//!
+//! The request first waits until rate limits and budgets admit it. It is then recorded in the *ledger*, the file that lists what
+//! each request has cost. While the provider's rate limit lasts, a closed *gate* keeps back all requests for that provider
+//! account and model. If the coding agent disconnects, the request is cancelled at whatever stage it has reached.
+//!
+//! Points in time are in milliseconds since boot.
 
 use std::io;
 use std::pin::pin;
@@ -22,29 +27,30 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use crate::admit::{AdmitDecision, Entry, Ticket};
+use crate::admit::{AdmitDecision, LedgerEntry, PendingRequest};
 use crate::serve::Proxy;
 use crate::usage::{self, Counter, RequestFields};
-use crate::{ENDED, Provider, boot_ms, limits, random, unix_ms, upstream};
+use crate::{Provider, RUNNER_ENDED_MESSAGE, boot_ms, limits, random_bytes, unix_ms, upstream};
 
-/// Twice the size that providers accept.
+/// The largest request body that is relayed. It is twice the size that providers accept.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// How much of a request's announced size is reserved before the body arrives.
+/// The most memory that is allocated in advance for a body, whatever size the request announces.
 const RESERVED_BYTES_MAX: u64 = 4 << 20;
-/// The interval of keep-alive events for a waiting request, since programs abandon a stream that is silent for minutes.
-const PING: Duration = Duration::from_secs(10);
-const POLL_MIN: Duration = Duration::from_millis(20);
-const POLL_MAX: Duration = Duration::from_millis(500);
-/// The last path segments of the API calls that cost tokens.
-const METERED: [&str; 5] = ["messages", "responses", "compact", "completions", "embeddings"];
-const EVENTS: &str = "text/event-stream";
+/// The interval of keep-alive events for a waiting request. Coding agents abandon a stream that is silent for minutes.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// The bounds on how often a waiting request checks whether it is admitted.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// The last path segments of the API calls that are metered, that is, cost model tokens.
+const METERED_CALLS: [&str; 5] = ["messages", "responses", "compact", "completions", "embeddings"];
+const EVENT_STREAM_TYPE: &str = "text/event-stream";
 
 pub(crate) type HttpResponse = Response<BoxStream<'static, io::Result<Bytes>>>;
 
 enum Failure {
-    /// The program must not retry. The text is shown to the user.
+    /// The coding agent must not retry. The text is shown to the user.
     Final(String),
-    /// The program should retry.
+    /// The coding agent should retry.
     Retryable(String),
 }
 
@@ -58,100 +64,109 @@ impl From<io::Error> for Failure {
 
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
-        let kind = if error.is_builder() { Self::Final } else { Self::Retryable };
-        let cause = stratavore_settings::chain(&error.without_url());
-        kind(format!("the provider cannot be reached: {cause}; check its URL and the host's network"))
+        let variant = if error.is_builder() { Self::Final } else { Self::Retryable };
+        let cause = stratavore_settings::format_error_chain(&error.without_url());
+        variant(format!("the provider cannot be reached: {cause}; check its URL and the host's network"))
     }
 }
 
+/// One request that is being relayed.
 struct Exchange {
     proxy: Arc<Proxy>,
-    ticket: Arc<Ticket>,
+    pending: Arc<PendingRequest>,
     client: reqwest::Client,
     method: Method,
     url: String,
     headers: HeaderMap,
     body: Bytes,
-    has_key: bool,
+    /// Whether the proxy has put the real API key into `headers`. A runner is given its key only in encrypted form.
+    inserted_api_key: bool,
     is_metered: bool,
-    /// Whether the request is waiting in the proxy, rather than for the provider's response.
-    is_held: Arc<AtomicBool>,
+    is_waiting_for_admission: Arc<AtomicBool>,
 }
 
-pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> HttpResponse {
+pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>) -> HttpResponse {
     let (head, body) = request.into_parts();
-    let Some((runner, provider, path)) = proxy.find(head.uri.path()) else {
+    // The URL path starts with the runner's name, its secret and the provider. `path` is the rest.
+    let Some((runner, provider, path)) = proxy.authenticate(head.uri.path()) else {
         return refusal(StatusCode::NOT_FOUND, "this address belongs to no session of this host");
     };
-    // A WebSocket's tokens could not be counted. Codex falls back to plain HTTP after this refusal.
+    // The proxy cannot count model tokens in a WebSocket. Codex falls back to plain HTTP after this refusal.
     if head.headers.contains_key(UPGRADE) {
         return refusal(StatusCode::UPGRADE_REQUIRED, "the model proxy speaks plain HTTP only");
     }
     let Some(body) = read_body(body).await else {
         return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is incomplete, or larger than 64 MiB");
     };
-    // No single status makes all programs give up immediately.
-    let status = if provider == Provider::ANTHROPIC.name {
+    // The status for a final failure depends on the provider, because no single status makes every coding agent stop retrying.
+    let final_status = if provider == Provider::ANTHROPIC.name {
         StatusCode::PAYMENT_REQUIRED
     } else {
         StatusCode::BAD_REQUEST
     };
-    let failed = move |failure| match failure {
-        Failure::Final(why) => refusal(status, &why),
-        Failure::Retryable(why) => refusal(StatusCode::BAD_GATEWAY, &why),
+    let failure_response = move |failure| match failure {
+        Failure::Final(message) => refusal(final_status, &message),
+        Failure::Retryable(message) => refusal(StatusCode::BAD_GATEWAY, &message),
     };
-    let (endpoint, mut headers) = (&runner.route.endpoints[provider], upstream::end_to_end(head.headers));
-    let Some(has_key) = upstream::authorize(&mut headers, &runner.route, endpoint) else {
+    // The runner's `route` holds its proxy settings, with one endpoint (URL, account and network settings) per provider.
+    let (endpoint, mut headers) =
+        (&runner.route.endpoints[provider], upstream::without_hop_by_hop_headers(head.headers));
+    let Some(inserted_api_key) = upstream::insert_real_api_keys(&mut headers, &runner.route, endpoint) else {
         return refusal(
-            status,
+            final_status,
             "the key belongs to another session or provider, or is not one line; restart the session",
         );
     };
     let client = match proxy.client(&endpoint.network) {
         Ok(client) => client,
-        Err(error) => return failed(error.into()),
+        Err(error) => return failure_response(error.into()),
     };
     let fields: RequestFields = serde_json::from_slice(&body).unwrap_or_default();
+    // `item` names the model and the provider account that the cost is charged to.
     let item = UsageItem {
-        model: crate::name(&fields.model),
+        model: crate::sanitize_name(&fields.model),
         account: endpoint.account.clone(),
         subscription: upstream::is_subscription(&headers),
         ..UsageItem::default()
     };
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    // Some clients expect the API version to be part of the base URL, and so leave it out.
-    let version = if !endpoint.given && path == "messages" { "v1/" } else { "" };
+    // Some coding agents expect the API version to be part of the base URL, and leave it out of the path. The default base URL
+    // has no version, so it is added here.
+    let version = if !endpoint.url_is_explicit && path == "messages" { "v1/" } else { "" };
     let url = format!("{}/{version}{path}{query}", endpoint.url.trim_end_matches('/'));
-    let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-    let number = random().map_or_else(|_| boot_ms(), u64::from_le_bytes);
-    let ticket = Arc::new(Ticket {
+    let last_segment = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    // `number` identifies the request, and `estimate` is its number of input tokens, estimated from its size.
+    let number = random_bytes().map_or_else(|_| boot_ms(), u64::from_le_bytes);
+    let pending = Arc::new(PendingRequest {
         runner,
         number,
         item,
         estimate: usage::estimate(&body),
-        output_max: fields.output_max(),
+        output_max: fields.output_tokens_max(),
     });
-    let is_metered =
-        head.method == Method::POST && METERED.contains(&last) && ticket.runner.route.is_metered();
+    let is_metered = head.method == Method::POST
+        && METERED_CALLS.contains(&last_segment)
+        && pending.runner.route.is_metered();
     let exchange = Exchange {
         proxy,
-        ticket,
+        pending,
         client,
         method: head.method,
         url,
         headers,
         body,
-        has_key,
+        inserted_api_key,
         is_metered,
-        is_held: Arc::default(),
+        is_waiting_for_admission: Arc::default(),
     };
-    let is_held = Arc::clone(&exchange.is_held);
-    let mut answer = exchange.run().map(move |answer| answer.unwrap_or_else(failed)).boxed();
+    let is_waiting_for_admission = Arc::clone(&exchange.is_waiting_for_admission);
+    let mut response_future =
+        exchange.run().map(move |result| result.unwrap_or_else(failure_response)).boxed();
     loop {
-        match timeout(PING, &mut answer).await {
-            Ok(answer) => return answer,
-            Err(_) if fields.stream == Some(true) && is_held.load(Ordering::Relaxed) => {
-                return respond_with_pings(answer, last);
+        match timeout(PING_INTERVAL, &mut response_future).await {
+            Ok(response) => return response,
+            Err(_) if fields.stream == Some(true) && is_waiting_for_admission.load(Ordering::Relaxed) => {
+                return respond_with_pings(response_future, last_segment);
             }
             Err(_) => {}
         }
@@ -171,52 +186,59 @@ async fn read_body(mut body: Incoming) -> Option<Bytes> {
     Some(all.into())
 }
 
-/// A body whose last byte waits for `release`, and never comes if that is dropped.
-fn held_back(mut body: Bytes, release: oneshot::Receiver<()>) -> reqwest::Body {
-    let last = body.split_off(body.len().saturating_sub(1));
-    let last = release.map(move |released| released.map(|()| Frame::data(last)));
-    reqwest::Body::wrap(StreamBody::new(stream::iter([Ok(Frame::data(body))]).chain(last.into_stream())))
+/// Returns a body whose last byte is sent only when `release` fires. If the sender of `release` is dropped, the byte is never
+/// sent.
+fn hold_back_last_byte(mut body: Bytes, release: oneshot::Receiver<()>) -> reqwest::Body {
+    let last_byte = body.split_off(body.len().saturating_sub(1));
+    let last_frame = release.map(move |released| released.map(|()| Frame::data(last_byte)));
+    reqwest::Body::wrap(StreamBody::new(
+        stream::iter([Ok(Frame::data(body))]).chain(last_frame.into_stream()),
+    ))
 }
 
 /// A request's ledger entry, and the task that is syncing it to disk.
-type Admitted = (Box<Entry>, JoinHandle<io::Result<()>>);
+type Admitted = (Box<LedgerEntry>, JoinHandle<io::Result<()>>);
 
 impl Exchange {
-    fn request(&self) -> reqwest::RequestBuilder {
+    fn build_request(&self) -> reqwest::RequestBuilder {
         self.client.request(self.method.clone(), &self.url).headers(self.headers.clone())
     }
 
     /// Sends the request, but holds back its last byte until the ledger entry is on disk (rule S9 in docs/protocol.md). No
-    /// provider acts on an incomplete request, so connecting and sending can overlap with the sync. Returns `None` if the
-    /// provider has rate-limited another request meanwhile.
+    /// provider acts on an incomplete request, so connecting and sending can overlap with the sync. Returns `None`, and leaves
+    /// the request incomplete, if the gate has closed in the meantime.
     async fn send(
         &self,
-        (mut entry, synced): Admitted,
-    ) -> Result<Option<(reqwest::Response, Box<Entry>)>, Failure> {
+        (mut entry, sync_task): Admitted,
+    ) -> Result<Option<(reqwest::Response, Box<LedgerEntry>)>, Failure> {
         let (release, released) = oneshot::channel();
-        let request = self.request().header(CONTENT_LENGTH, self.body.len());
+        let request = self.build_request().header(CONTENT_LENGTH, self.body.len());
         let mut sending =
-            pin!(future::maybe_done(request.body(held_back(self.body.clone(), released)).send()));
-        let meanwhile = async {
+            pin!(future::maybe_done(request.body(hold_back_last_byte(self.body.clone(), released)).send()));
+        let send_during_sync = async {
             // Without a body there is no byte to hold back, so nothing is sent before the sync.
             if !self.body.is_empty() {
                 sending.as_mut().await;
             }
             future::pending().await
         };
-        let synced = tokio::select! {
-            synced = synced => synced,
-            never = meanwhile => never,
+        let sync_result = tokio::select! {
+            result = sync_task => result,
+            never = send_during_sync => never,
         };
-        synced.map_err(io::Error::other)??;
-        if self.proxy.gate(&self.ticket.item).until() > boot_ms() {
+        sync_result.map_err(io::Error::other)??;
+        if self.proxy.gate(&self.pending.item).closed_until_ms() > boot_ms() {
             return Ok(None);
         }
         self.check_not_ended()?;
-        entry.counter = Some(Counter::new(self.ticket.estimate, false));
+        // From here on the provider might charge for the request. An entry counts as free until it has a token counter. `run`
+        // replaces this counter once it knows whether the response is a stream.
+        let is_stream = false;
+        entry.counter = Some(Counter::new(self.pending.estimate, is_stream));
         release.send(()).ok();
         sending.as_mut().await;
         let response = sending.take_output().transpose().inspect_err(|error| {
+            // After these errors the request has not reached the provider, so it costs nothing.
             if error.is_connect() || error.is_builder() {
                 entry.counter = None;
             }
@@ -224,99 +246,114 @@ impl Exchange {
         Ok(response.map(|response| (response, entry)))
     }
 
+    /// Sends the request, and sends it again for as long as the provider answers with a rate limit.
     async fn run(self) -> Result<HttpResponse, Failure> {
         let mut not_before = 0;
         loop {
-            let admitted = if self.is_metered { Some(self.admitted(not_before).await?) } else { None };
-            self.is_held.store(false, Ordering::Relaxed);
+            let admitted =
+                if self.is_metered { Some(self.wait_for_admission(not_before).await?) } else { None };
+            self.is_waiting_for_admission.store(false, Ordering::Relaxed);
             let (response, mut entry) = match admitted {
                 None => {
                     self.check_not_ended()?;
-                    (self.request().body(self.body.clone()).send().await?, None)
+                    (self.build_request().body(self.body.clone()).send().await?, None)
                 }
                 Some(admitted) => match self.send(admitted).await? {
                     Some((response, entry)) => (response, Some(entry)),
                     None => continue,
                 },
             };
-            let (status, is_page) = (response.status(), has_type(response.headers(), "text/html"));
+            let (status, is_web_page) =
+                (response.status(), has_content_type(response.headers(), "text/html"));
             if let Some(entry) = &mut entry {
-                let counter = || Counter::new(self.ticket.estimate, has_type(response.headers(), EVENTS));
-                entry.counter = (status.is_success() && !is_page).then(counter);
+                let counter = || {
+                    Counter::new(
+                        self.pending.estimate,
+                        has_content_type(response.headers(), EVENT_STREAM_TYPE),
+                    )
+                };
+                entry.counter = (status.is_success() && !is_web_page).then(counter);
             }
-            if let Some(until) = self.is_metered.then(|| self.note_limits(&response)).flatten() {
+            if let Some(until) = self.is_metered.then(|| self.record_rate_limits(&response)).flatten() {
                 not_before = until;
-            } else if self.is_metered && (status.is_redirection() || (status.is_success() && is_page)) {
+            } else if self.is_metered && (status.is_redirection() || (status.is_success() && is_web_page)) {
                 let what = if status.is_success() { "a web page" } else { "a redirect" };
                 return Err(Failure::Final(format!(
                     "the provider has answered with {what}; check its URL and the host's network"
                 )));
-            } else if status == StatusCode::UNAUTHORIZED && self.has_key {
-                // The program would try the same key for minutes.
+            } else if status == StatusCode::UNAUTHORIZED && self.inserted_api_key {
+                // Make this failure final. After a 401, the coding agent would retry with the same key for minutes.
                 return Err(Failure::Final(format!(
                     "the provider refuses the key {}; replace it with `stratavore secrets set`, then restart or resume the session",
-                    self.ticket.item.account
+                    self.pending.item.account
                 )));
             } else {
-                return Ok(relayed(response, entry));
+                return Ok(relay_response(response, entry));
             }
         }
     }
 
-    /// Fails if the runner has ended or passed its deadline (rule S8). This is checked again just before sending, since writing
-    /// the ledger may have taken long, and requests that cost no tokens skip admission.
+    /// Fails if the runner has ended, or has passed the deadline by which it must stop (rule S8). Admission checks this too. It
+    /// is checked again just before sending, because writing the ledger can take a long time, and because requests that are not
+    /// metered skip admission.
     fn check_not_ended(&self) -> Result<(), Failure> {
-        match (self.proxy.is_over)(&self.proxy.dir, &self.ticket.runner.name) {
-            true => Err(Failure::Final(ENDED.into())),
+        match (self.proxy.has_runner_ended)(&self.proxy.dir, &self.pending.runner.name) {
+            true => Err(Failure::Final(RUNNER_ENDED_MESSAGE.into())),
             false => Ok(()),
         }
     }
 
-    /// Waits until rate limits and budgets admit the request.
-    async fn admitted(&self, not_before: u64) -> Result<Admitted, Failure> {
-        let (gate, began) = (self.proxy.gate(&self.ticket.item), Instant::now());
+    /// Waits until rate limits and budgets admit the request, and at least until the time `not_before`.
+    async fn wait_for_admission(&self, not_before: u64) -> Result<Admitted, Failure> {
+        let (gate, began) = (self.proxy.gate(&self.pending.item), Instant::now());
         loop {
-            let (ticket, until) = (Arc::clone(&self.ticket), gate.until().max(not_before));
-            let (decision_sender, verdict) = oneshot::channel();
-            let synced = spawn_blocking(move || {
-                let verdict = ticket.admit(until);
-                let position = if let Ok(AdmitDecision::Go(entry)) = &verdict {
-                    // Sending the decision wakes the main thread, which often takes this thread's processor until it has sent the
-                    // request. The disk can work during that time only if it was started before.
+            let (pending, until) = (Arc::clone(&self.pending), gate.closed_until_ms().max(not_before));
+            let (decision_sender, decision_receiver) = oneshot::channel();
+            let sync_task = spawn_blocking(move || {
+                let decision = pending.admit(until);
+                let position = if let Ok(AdmitDecision::Admitted(entry)) = &decision {
+                    // `position` is the entry's place in the ledger file. Start writing it to disk before sending the decision.
+                    // The decision wakes the main thread, which often displaces this thread from its CPU until the request has
+                    // been sent. A write that is already started continues during that time.
                     entry.position.start_writeback();
                     Some(entry.position.clone())
                 } else {
                     None
                 };
-                drop(decision_sender.send(verdict));
+                drop(decision_sender.send(decision));
                 position.map_or(Ok(()), |position| position.sync())
             });
-            let until = match verdict.await.map_err(io::Error::other)?? {
+            let until = match decision_receiver.await.map_err(io::Error::other)?? {
                 // The provider rate-limited another request while this one was being recorded.
-                AdmitDecision::Go(_) if gate.until() > boot_ms() => gate.until(),
-                AdmitDecision::Go(entry) => return Ok((entry, synced)),
-                AdmitDecision::Refused(why) => return Err(Failure::Final(why)),
+                AdmitDecision::Admitted(_) if gate.closed_until_ms() > boot_ms() => gate.closed_until_ms(),
+                AdmitDecision::Admitted(entry) => return Ok((entry, sync_task)),
+                AdmitDecision::Refused(message) => return Err(Failure::Final(message)),
                 AdmitDecision::Throttled(until) => until,
-                AdmitDecision::Parked => 0,
+                // The request waits for the cluster to grant more budget. 0 means that the end of the wait is unknown.
+                AdmitDecision::AwaitsGrant => 0,
             };
-            self.is_held.store(true, Ordering::Relaxed);
-            let left = Duration::from_millis(until.saturating_sub(boot_ms()));
+            self.is_waiting_for_admission.store(true, Ordering::Relaxed);
+            let remaining = Duration::from_millis(until.saturating_sub(boot_ms()));
             if until == 0 {
-                sleep((began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX)).await;
-            } else if left > 2 * POLL_MAX {
-                sleep(POLL_MAX).await;
+                sleep((began.elapsed() / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
+            } else if remaining > 2 * POLL_INTERVAL_MAX {
+                sleep(POLL_INTERVAL_MAX).await;
             } else {
-                sleep(left).await;
-                gate.turn().await;
+                sleep(remaining).await;
+                // The waiting requests pass the reopened gate one at a time.
+                gate.wait_for_turn().await;
             }
         }
     }
 
-    /// Records the rate limits in the response's headers. Returns until when to wait, if the request was rate-limited.
-    fn note_limits(&self, response: &reqwest::Response) -> Option<u64> {
-        let (headers, now, item) = (response.headers(), boot_ms() + 1, &self.ticket.item);
-        let until = limits::wait_ms(response.status().as_u16(), headers, unix_ms()).map(|wait| now + wait);
-        let windows = limits::windows(headers, unix_ms(), now);
+    /// Records the rate limits that the response's headers report. If the request was rate-limited, returns the time at which to
+    /// retry.
+    fn record_rate_limits(&self, response: &reqwest::Response) -> Option<u64> {
+        let (headers, now, item) = (response.headers(), boot_ms() + 1, &self.pending.item);
+        let until =
+            limits::requested_wait_ms(response.status().as_u16(), headers, unix_ms()).map(|wait| now + wait);
+        // A window is one of the provider's limits, with how much of it is left and when it resets.
+        let windows = limits::parse_windows(headers, unix_ms(), now);
         if until.is_some() || !windows.is_empty() {
             let limit = RateLimit {
                 account: item.account.clone(),
@@ -326,71 +363,82 @@ impl Exchange {
                 seen_ms: now,
             };
             self.proxy.gate(item).close(limit.until_ms);
-            let runner = Arc::clone(&self.ticket.runner);
+            let runner = Arc::clone(&self.pending.runner);
             spawn_blocking(move || runner.save_limit(limit));
         }
         until
     }
 }
 
-fn relayed(mut response: reqwest::Response, entry: Option<Box<Entry>>) -> HttpResponse {
-    let (status, headers) = (response.status(), upstream::end_to_end(std::mem::take(response.headers_mut())));
+/// Streams the provider's response to the coding agent, and counts its model tokens in `entry`.
+fn relay_response(mut response: reqwest::Response, entry: Option<Box<LedgerEntry>>) -> HttpResponse {
+    let (status, headers) =
+        (response.status(), upstream::without_hop_by_hop_headers(std::mem::take(response.headers_mut())));
     let chunks = stream::unfold((response, entry), |(mut response, mut entry)| async move {
         let chunk = response.chunk().await.map_err(io::Error::other).transpose();
         let bytes = chunk.as_ref().and_then(|chunk| chunk.as_deref().ok());
-        // The final count must be on disk before the last byte reaches the program (rule S9).
-        if let Some(position) = entry.take_if(|entry| entry.follow(bytes)).map(|entry| entry.position.clone())
+        // `count_chunk` returns true once the count is final. That count must be on disk before the last byte reaches the coding
+        // agent (rule S9).
+        if let Some(position) =
+            entry.take_if(|entry| entry.count_chunk(bytes)).map(|entry| entry.position.clone())
         {
             spawn_blocking(move || position.sync()).await.ok();
         }
         Some((chunk?, (response, entry)))
     });
-    let mut answer = Response::new(chunks.boxed());
-    (*answer.status_mut(), *answer.headers_mut()) = (status, headers);
-    answer
+    let mut relayed = Response::new(chunks.boxed());
+    (*relayed.status_mut(), *relayed.headers_mut()) = (status, headers);
+    relayed
 }
 
-/// Starts an event stream with keep-alive pings while the request still waits. The status is then already sent, so an error
-/// breaks the stream, and the program receives the error on its next attempt.
-fn respond_with_pings(answer: BoxFuture<'static, HttpResponse>, api: &str) -> HttpResponse {
-    let ping =
-        if api == "completions" { ": ping\n\n" } else { "event: ping\ndata: {\"type\": \"ping\"}\n\n" };
-    let parts = stream::unfold(Some(answer), move |answer| async move {
-        let mut answer = answer?;
-        Some(match timeout(PING, &mut answer).await {
-            Ok(done) if done.status().is_success() && has_type(done.headers(), EVENTS) => {
-                (done.into_body(), None)
+/// Starts an event stream with keep-alive pings while the request still waits. This sends the status 200, so a later error can
+/// only be signalled by aborting the stream. The coding agent receives the actual error when it retries.
+fn respond_with_pings(response_future: BoxFuture<'static, HttpResponse>, last_segment: &str) -> HttpResponse {
+    // The Chat Completions API has no ping event, so it gets a comment line instead.
+    let ping = if last_segment == "completions" {
+        ": ping\n\n"
+    } else {
+        "event: ping\ndata: {\"type\": \"ping\"}\n\n"
+    };
+    let parts = stream::unfold(Some(response_future), move |response_future| async move {
+        let mut response_future = response_future?;
+        Some(match timeout(PING_INTERVAL, &mut response_future).await {
+            Ok(response)
+                if response.status().is_success()
+                    && has_content_type(response.headers(), EVENT_STREAM_TYPE) =>
+            {
+                (response.into_body(), None)
             }
             Ok(_) => (stream::iter([Err(io::ErrorKind::ConnectionAborted.into())]).boxed(), None),
-            Err(_) => (once(ping), Some(answer)),
+            Err(_) => (single_chunk(ping), Some(response_future)),
         })
     });
-    response_with_type(StatusCode::OK, EVENTS, once(ping).chain(parts.flatten()).boxed())
+    response_with_type(StatusCode::OK, EVENT_STREAM_TYPE, single_chunk(ping).chain(parts.flatten()).boxed())
 }
 
-fn refusal(status: StatusCode, why: &str) -> HttpResponse {
+fn refusal(status: StatusCode, message: &str) -> HttpResponse {
     let kind = if status.is_server_error() { "api_error" } else { "invalid_request_error" };
-    let body = json!({"type": "error", "error": {"type": kind, "message": format!("Stratavore: {why}")}});
-    response_with_type(status, "application/json", once(body.to_string()))
+    let body = json!({"type": "error", "error": {"type": kind, "message": format!("Stratavore: {message}")}});
+    response_with_type(status, "application/json", single_chunk(body.to_string()))
 }
 
-fn once(bytes: impl Into<Bytes>) -> BoxStream<'static, io::Result<Bytes>> {
+fn single_chunk(bytes: impl Into<Bytes>) -> BoxStream<'static, io::Result<Bytes>> {
     stream::iter([Ok(bytes.into())]).boxed()
 }
 
 fn response_with_type(
     status: StatusCode,
-    kind: &'static str,
+    content_type: &'static str,
     body: BoxStream<'static, io::Result<Bytes>>,
 ) -> HttpResponse {
-    let mut answer = Response::new(body);
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    answer
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
 }
 
-fn has_type(headers: &HeaderMap, kind: &str) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(kind.as_bytes()))
+fn has_content_type(headers: &HeaderMap, content_type: &str) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(content_type.as_bytes()))
 }
 
 #[cfg(test)]
@@ -401,7 +449,7 @@ mod tests {
     async fn s9_a_request_is_whole_only_once_its_entry_is_synced() {
         for is_synced in [true, false] {
             let (release, released) = oneshot::channel();
-            let mut body = held_back("{}".into(), released);
+            let mut body = hold_back_last_byte("{}".into(), released);
             assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "{");
             assert!(body.frame().now_or_never().is_none());
             is_synced.then(move || release.send(()));

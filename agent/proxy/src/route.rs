@@ -1,8 +1,12 @@
-//! A runner's route through the model proxy: which provider accounts and URLs the runner uses. The agent creates the route, and
-//! changes the runner's environment to point at the proxy.
+//! A runner's route through the model proxy: which provider accounts and URLs the runner uses. A runner is a command that the
+//! cluster runs, usually a coding agent such as Claude Code. The model proxy is the process on the runner's host that forwards
+//! its requests to a provider of AI models. The host agent (the daemon on that host) creates the route, and changes the runner's
+//! environment to point at the proxy.
 //!
-//! The runner gets each key encrypted, and its route holds the decryption key. So a restarted proxy needs no agent and no node, the host
-//! stores no key, and anything a runner prints is useless elsewhere and after the runner ends.
+//! A *login* is a credential for a provider: an API key or the token of a subscription. The runner gets each API key in encrypted
+//! form, and sends it with its requests. The proxy decrypts it with the cipher key in the route. This has three benefits. A
+//! restarted proxy needs no help from the host agent or the cluster. The host does not have to store the API key. And if a runner
+//! prints its encrypted key, that text is useless on other hosts and after the runner ends.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,99 +17,106 @@ use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use prost::Message;
 use stratavore_proto::v1::Epoch;
 
-use crate::random;
+use crate::random_bytes;
 
-pub(crate) const SEALED_KEY_PREFIX: &str = "sk-stratavore-";
-const SUBSCRIPTION: &str = "CLAUDE_CODE_OAUTH_TOKEN";
-/// Switches off Claude Code's timeouts, since a request may wait long in the proxy. By default it abandons a request after ten
-/// minutes, and a turn after ten such requests. The proxy detects a silent provider instead.
-const TIMEOUT: [(&str, &str); 2] = [("API_TIMEOUT_MS", "2147483647"), ("CLAUDE_ENABLE_STREAM_WATCHDOG", "0")];
+pub(crate) const ENCRYPTED_KEY_PREFIX: &str = "sk-stratavore-";
+const SUBSCRIPTION_VARIABLE: &str = "CLAUDE_CODE_OAUTH_TOKEN";
+/// These variables switch off Claude Code's timeouts, since a request can wait in the proxy for a long time. By default Claude
+/// Code abandons a request after ten minutes, and gives up on the user's message after ten such requests. With the timeouts off,
+/// it is the proxy that detects a provider that has stopped responding.
+const NO_TIMEOUT_VARIABLES: [(&str, &str); 2] =
+    [("API_TIMEOUT_MS", "2147483647"), ("CLAUDE_ENABLE_STREAM_WATCHDOG", "0")];
 
 /// Environment variables by name.
 pub type Variables = BTreeMap<String, String>;
 
-/// An API that programs can be pointed at.
+/// A provider of AI models, and the environment variables that configure its API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Provider {
     pub(crate) name: &'static str,
     /// The environment variable that holds the base URL.
-    endpoint: &'static str,
+    url_variable: &'static str,
     /// The base URL if that variable is not set.
     default_url: &'static str,
     /// The environment variables that can hold a login. The first one that is set is used.
-    logins: &'static [&'static str],
+    login_variables: &'static [&'static str],
 }
 
 impl Provider {
     pub const ANTHROPIC: Self = Self {
         name: "anthropic",
-        endpoint: "ANTHROPIC_BASE_URL",
+        url_variable: "ANTHROPIC_BASE_URL",
         default_url: "https://api.anthropic.com",
-        logins: &["ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_API_KEY", SUBSCRIPTION],
+        login_variables: &["ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_API_KEY", SUBSCRIPTION_VARIABLE],
     };
     pub const OPENAI: Self = Self {
         name: "openai",
-        endpoint: "OPENAI_BASE_URL",
+        url_variable: "OPENAI_BASE_URL",
         default_url: "https://api.openai.com/v1",
-        logins: &["CODEX_API_KEY", "OPENAI_API_KEY"],
+        login_variables: &["CODEX_API_KEY", "OPENAI_API_KEY"],
     };
     const ALL: [Self; 2] = [Self::ANTHROPIC, Self::OPENAI];
 
+    /// Returns the name and the value of the first login variable that is set.
     fn login(self, env: &Variables) -> Option<(&'static str, &str)> {
-        self.logins.iter().find_map(|name| Some((*name, value(env, name)?)))
+        self.login_variables.iter().find_map(|name| Some((*name, non_empty_value(env, name)?)))
     }
 
-    fn keys(self) -> impl Iterator<Item = &'static str> {
-        self.logins.iter().copied().filter(|name| *name != SUBSCRIPTION)
+    fn api_key_variables(self) -> impl Iterator<Item = &'static str> {
+        self.login_variables.iter().copied().filter(|name| *name != SUBSCRIPTION_VARIABLE)
     }
 
-    /// Whether a variable is one of this provider's logins, or a member `LOGIN__NAME` of a pool of them.
-    fn has_login(self, name: &str) -> bool {
-        self.logins.contains(&name.split("__").next().unwrap_or(name))
+    /// Whether a variable holds a login for this provider. That includes the members of a pool: several logins that sessions are
+    /// spread over, with names such as `ANTHROPIC_API_KEY__A` and `ANTHROPIC_API_KEY__B`.
+    fn is_login_variable(self, name: &str) -> bool {
+        self.login_variables.contains(&name.split("__").next().unwrap_or(name))
     }
 
-    /// The name of the variable that keeps the original base URL once the proxy's has replaced it. Its value is empty if none was
-    /// given.
-    fn replaced(self) -> String {
-        format!("STRATAVORE_REPLACED_{}", self.endpoint)
+    /// The name of the variable that keeps the original base URL after the proxy's URL has replaced it. The variable is empty if
+    /// the runner's environment named no URL.
+    fn original_url_variable(self) -> String {
+        format!("STRATAVORE_REPLACED_{}", self.url_variable)
     }
 
     /// Whether the environment named a URL before it was pointed at the proxy; `None` if it was not pointed at the proxy.
-    pub fn had_url(self, env: &Variables) -> Option<bool> {
-        env.get(&self.replaced()).map(|url| !url.is_empty())
+    pub fn had_endpoint_url(self, env: &Variables) -> Option<bool> {
+        env.get(&self.original_url_variable()).map(|url| !url.is_empty())
     }
 
-    /// Undoes [`Route::apply`] for a program whose own settings bypass the proxy. Its keys are not restored: those settings may be the
-    /// repository's, and could send them anywhere.
-    pub fn bypass(self, env: &mut Variables) {
-        let url = env.remove(&self.replaced()).filter(|url| !url.is_empty());
+    /// Undoes [`Route::apply`] for a coding agent whose own settings bypass the proxy. The API keys are removed instead of
+    /// restored, because those settings might come from the repository, and could send the keys anywhere.
+    pub fn undo_route(self, env: &mut Variables) {
+        let url = env.remove(&self.original_url_variable()).filter(|url| !url.is_empty());
         env.retain(|name, value| {
-            name != self.endpoint
-                && self.keys().all(|key| key != name)
-                && !TIMEOUT.contains(&(name.as_str(), value.as_str()))
+            name != self.url_variable
+                && self.api_key_variables().all(|variable| variable != name)
+                && !NO_TIMEOUT_VARIABLES.contains(&(name.as_str(), value.as_str()))
         });
-        env.extend(url.map(|url| (self.endpoint.into(), url)));
+        env.extend(url.map(|url| (self.url_variable.into(), url)));
     }
 }
 
 /// Whether this environment variable holds a login for a model provider.
-pub fn is_login(name: &str) -> bool {
-    Provider::ALL.iter().any(|provider| provider.has_login(name))
+pub fn is_credential_variable(name: &str) -> bool {
+    Provider::ALL.iter().any(|provider| provider.is_login_variable(name))
 }
 
-/// Returns the logins in `typed`, the variables that a person gave explicitly, and removes all API keys of the same providers
-/// from `env`. This is for a program that may ignore the proxy's URL, and so must get those logins unchanged.
-pub fn set_aside(env: &mut Variables, mut typed: Variables) -> Variables {
-    typed.retain(|name, _| is_login(name));
+/// Sets aside the logins that the user gave on the command line, for a command that might ignore the proxy's URL. Such a command
+/// needs them unencrypted, so the caller puts them back after the route has been applied.
+///
+/// `explicit` holds all variables from the command line. Returns the logins among them, and removes all API keys of the same
+/// providers from `env`.
+pub fn take_explicit_logins(env: &mut Variables, mut explicit: Variables) -> Variables {
+    explicit.retain(|name, _| is_credential_variable(name));
     for provider in Provider::ALL {
-        if typed.keys().any(|name| provider.has_login(name)) {
-            env.retain(|name, _| !provider.has_login(name) || name == SUBSCRIPTION);
+        if explicit.keys().any(|name| provider.is_login_variable(name)) {
+            env.retain(|name, _| !provider.is_login_variable(name) || name == SUBSCRIPTION_VARIABLE);
         }
     }
-    typed
+    explicit
 }
 
-fn value<'a>(env: &'a Variables, name: &str) -> Option<&'a str> {
+fn non_empty_value<'a>(env: &'a Variables, name: &str) -> Option<&'a str> {
     env.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
 }
 
@@ -113,17 +124,20 @@ fn hash(parts: [&str; 2]) -> String {
     HEXLOWER.encode(digest(&SHA256, parts.join("\0").as_bytes()).as_ref())
 }
 
-/// Replaces each pool of accounts `LOGIN__A`, `LOGIN__B` by one `LOGIN`, unless the provider already has a plain login. Returns
-/// the chosen member for each login. The choice uses rendezvous hashing, so a session has the same account on every host and
-/// keeps its prompt cache.
+/// Replaces each provider's pool by one member. For example, `ANTHROPIC_API_KEY__A` and `ANTHROPIC_API_KEY__B` become
+/// `ANTHROPIC_API_KEY`. If the provider already has a login outside the pool, the pool is only removed. Returns a map from each
+/// variable that was set to the name of the chosen member.
+///
+/// The choice uses rendezvous hashing, so a session has the same provider account on every host and keeps its prompt cache.
 pub fn choose_accounts(env: &mut Variables, session: &str) -> Variables {
     let mut chosen = Variables::new();
     for provider in Provider::ALL {
-        let login_of =
-            |name: &str| provider.logins.iter().find(|login| name.starts_with(&format!("{login}__")));
-        let pool = env.extract_if(.., |name, _| login_of(name).is_some());
+        let base_variable_of = |name: &str| {
+            provider.login_variables.iter().find(|login| name.starts_with(&format!("{login}__")))
+        };
+        let pool = env.extract_if(.., |name, _| base_variable_of(name).is_some());
         if let Some((member, key)) = pool.max_by_key(|(name, _)| hash([session, name]))
-            && let Some(login) = login_of(&member).filter(|_| provider.login(env).is_none())
+            && let Some(login) = base_variable_of(&member).filter(|_| provider.login(env).is_none())
         {
             env.insert((*login).into(), key);
             chosen.insert((*login).into(), member);
@@ -132,30 +146,38 @@ pub fn choose_accounts(env: &mut Variables, session: &str) -> Variables {
     chosen
 }
 
-/// The route of one start (epoch) of a runner, or of one `exec`. A route without endpoints does not use the proxy, and its usage
-/// is estimated from transcripts. The usage of a route without a session is not counted.
+/// The route of one start of a runner. A command that `stratavore exec` runs also gets a route.
+///
+/// A route without endpoints does not use the proxy. The number of model tokens that the runner uses is then estimated from the
+/// coding agent's transcripts.
 #[derive(Clone, PartialEq, Message)]
 pub struct Route {
+    /// The id of the session (the coding agent's conversation) that the usage is charged to. It is empty for a plain command,
+    /// whose usage is not counted.
     #[prost(string, tag = "1")]
     pub(crate) session: String,
+    /// Identifies this start of the runner.
     #[prost(message, required, tag = "2")]
     pub(crate) epoch: Epoch,
     #[prost(string, tag = "3")]
     pub(crate) project: String,
-    /// The secret in the proxy URL that the runner gets.
+    /// A secret that is part of the proxy URL that the runner gets.
     #[prost(string, tag = "4")]
     pub(crate) secret: String,
     #[prost(bytes = "vec", tag = "5")]
     cipher_key: Vec<u8>,
-    /// The account that the runner's own agent program uses.
+    /// The name of the provider account that the runner's coding agent uses.
     #[prost(string, tag = "6")]
     pub(crate) account: String,
+    /// The endpoints, by the name of their provider.
     #[prost(btree_map = "string, message", tag = "7")]
     pub(crate) endpoints: BTreeMap<String, Endpoint>,
+    /// Whether the coding agent logs in with a subscription instead of an API key.
     #[prost(bool, tag = "8")]
     pub(crate) subscription: bool,
 }
 
+/// Where the proxy sends the requests for one provider.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Endpoint {
     #[prost(string, tag = "1")]
@@ -164,42 +186,47 @@ pub(crate) struct Endpoint {
     pub(crate) account: String,
     /// Whether the runner's environment named the URL.
     #[prost(bool, tag = "3")]
-    pub(crate) given: bool,
-    /// Whether key, URL and network settings come from the host instead of the runner's environment.
+    pub(crate) url_is_explicit: bool,
+    /// Whether the API key, URL and network settings come from the host's configuration instead of the runner's environment.
     #[prost(bool, tag = "4")]
-    of_host: bool,
+    uses_host_key: bool,
     #[prost(message, required, tag = "5")]
     pub(crate) network: Network,
 }
 
-/// How the program itself would have reached the provider.
+/// The network settings with which the runner would have reached the provider without the model proxy.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct Network {
+    /// The URL of an HTTP proxy, as in `HTTPS_PROXY`.
     #[prost(string, tag = "1")]
     pub(crate) proxy: String,
     #[prost(string, tag = "2")]
     pub(crate) no_proxy: String,
     #[prost(string, tag = "3")]
     pub(crate) ca_file: String,
+    /// Whether the provider's URL uses TLS.
     #[prost(bool, tag = "4")]
     pub(crate) tls: bool,
-    /// The certificates themselves. Used in place of `ca_file` where the proxy may read files that the runner may not.
+    /// The content of the CA file. It replaces `ca_file` if the runner runs as a separate Unix user. Given only a path, the model
+    /// proxy could be made to open a file that the runner is not allowed to read.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) ca_bundle: Vec<u8>,
 }
 
 impl Network {
-    fn of(env: &Variables, url: &str) -> Self {
-        let first = |names: &[&str]| {
-            let found =
-                names.iter().find_map(|name| value(env, &name.to_lowercase()).or_else(|| value(env, name)));
+    fn from_env(env: &Variables, url: &str) -> Self {
+        let first_set = |names: &[&str]| {
+            let found = names.iter().find_map(|name| {
+                non_empty_value(env, &name.to_lowercase()).or_else(|| non_empty_value(env, name))
+            });
             found.unwrap_or_default().to_owned()
         };
         let tls = !url.starts_with("http://");
         Self {
-            proxy: first(&["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"][usize::from(!tls)..]),
-            no_proxy: first(&["NO_PROXY"]),
-            ca_file: first(&["NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]),
+            // `HTTPS_PROXY` is skipped for a URL without TLS.
+            proxy: first_set(&["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"][usize::from(!tls)..]),
+            no_proxy: first_set(&["NO_PROXY"]),
+            ca_file: first_set(&["NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]),
             tls,
             ca_bundle: Vec::new(),
         }
@@ -207,65 +234,74 @@ impl Network {
 }
 
 impl Route {
-    /// The name `host` goes into the account name for a program that has its own stored login.
+    /// Creates a route without endpoints. The provider account is named `login@HOST` at first. That name stands for a login that
+    /// the coding agent itself has stored on the host.
     pub fn new(session: &str, epoch: Epoch, project: &str, host: &str) -> io::Result<Self> {
         Ok(Self {
             session: session.into(),
             epoch,
             project: project.into(),
-            secret: HEXLOWER.encode(&random::<16>()?),
-            cipher_key: random::<32>()?.into(),
+            secret: HEXLOWER.encode(&random_bytes::<16>()?),
+            cipher_key: random_bytes::<32>()?.into(),
             account: format!("login@{host}"),
             ..Self::default()
         })
     }
 
-    /// Chooses the accounts and endpoints. `own` is the provider that the runner's program is known to use. `members` is the
-    /// result of [`choose_accounts`]. `of_host` holds the host's own keys; `None` means that the proxy is switched off.
-    pub fn plan(
+    /// Chooses the provider accounts and endpoints. `runner_provider` is the provider of the runner's coding agent, or `None` if
+    /// the command is not a known coding agent. `pool_members` is the result of [`choose_accounts`]. `host_keys` holds the API
+    /// keys that are configured on the host, or is `None` if the proxy is switched off.
+    pub fn choose_endpoints(
         &mut self,
-        own: Option<Provider>,
+        runner_provider: Option<Provider>,
         env: &Variables,
-        members: &Variables,
-        of_host: Option<&Variables>,
+        pool_members: &Variables,
+        host_keys: Option<&Variables>,
     ) {
         for provider in Provider::ALL {
-            let given = value(env, provider.endpoint).is_some();
+            let url_is_explicit = non_empty_value(env, provider.url_variable).is_some();
             // The host's key is never sent to an address that the user chose.
-            let host_keys = of_host.filter(|keys| {
-                !given
+            let usable_host_keys = host_keys.filter(|keys| {
+                !url_is_explicit
                     && provider.login(env).is_none()
-                    && provider.keys().any(|key| value(keys, key).is_some())
+                    && provider.api_key_variables().any(|name| non_empty_value(keys, name).is_some())
             });
-            let source = host_keys.unwrap_or(env);
-            let (login, url) =
-                (provider.login(source), value(source, provider.endpoint).unwrap_or(provider.default_url));
+            let source = usable_host_keys.unwrap_or(env);
+            let (login, url) = (
+                provider.login(source),
+                non_empty_value(source, provider.url_variable).unwrap_or(provider.default_url),
+            );
+            // An account's name is `LABEL:HASH`. The label is the name of the login's variable or pool member. Without a login,
+            // it is the route's account name. The hash tells apart different URLs and logins that have the same label.
             let account = login.map_or_else(
                 || format!("{}:{}", self.account, &hash([url, ""])[..8]),
                 |(name, key)| {
                     format!(
                         "{:.100}:{}",
-                        members.get(name).map_or(name, String::as_str),
+                        pool_members.get(name).map_or(name, String::as_str),
                         &hash([url, key])[..8]
                     )
                 },
             );
-            if own == Some(provider) {
+            if runner_provider == Some(provider) {
                 (self.account, self.subscription) =
-                    (account.clone(), login.is_some_and(|(name, _)| name == SUBSCRIPTION));
+                    (account.clone(), login.is_some_and(|(name, _)| name == SUBSCRIPTION_VARIABLE));
             }
-            // With a subscription, Codex uses another server and so cannot be proxied. Claude Code uses the same server.
-            let is_wanted = match login {
-                Some((name, _)) => name != SUBSCRIPTION || own.is_some(),
-                None => own == Some(provider) && provider == Provider::ANTHROPIC,
+            let should_proxy = match login {
+                // An API key always goes through the proxy. A subscription's token does so only for a known coding agent.
+                Some((name, _)) => name != SUBSCRIPTION_VARIABLE || runner_provider.is_some(),
+                // The coding agent uses its stored login, which can be a subscription. Claude Code can be proxied, because it
+                // uses the same server for subscriptions and API keys. Codex, OpenAI's coding agent, uses another server for
+                // subscriptions, so it cannot be proxied.
+                None => runner_provider == Some(provider) && provider == Provider::ANTHROPIC,
             };
-            if of_host.is_some() && is_wanted {
+            if host_keys.is_some() && should_proxy {
                 let endpoint = Endpoint {
                     url: url.into(),
                     account,
-                    given,
-                    of_host: host_keys.is_some(),
-                    network: Network::of(source, url),
+                    url_is_explicit,
+                    uses_host_key: usable_host_keys.is_some(),
+                    network: Network::from_env(source, url),
                 };
                 self.endpoints.insert(provider.name.into(), endpoint);
             }
@@ -276,43 +312,52 @@ impl Route {
         !self.endpoints.is_empty()
     }
 
+    /// Whether the runner's usage of models is counted.
     pub fn is_metered(&self) -> bool {
         !self.session.is_empty()
     }
 
     /// Replaces the path of each of the runner's CA files by the content that `read` returns for it.
     pub fn read_certificates(&mut self, read: impl Fn(&str) -> Vec<u8>) {
-        for Endpoint { network, of_host, .. } in self.endpoints.values_mut() {
-            if !*of_host && !network.ca_file.is_empty() {
+        for Endpoint { network, uses_host_key, .. } in self.endpoints.values_mut() {
+            if !*uses_host_key && !network.ca_file.is_empty() {
                 network.ca_bundle = read(&std::mem::take(&mut network.ca_file));
             }
         }
     }
 
-    /// Takes the keys out of a runner's environment, and points it at the proxy.
-    pub fn apply(&self, runner: &str, port: u16, env: &mut Variables, of_host: &Variables) -> io::Result<()> {
+    /// Replaces the API keys in a runner's environment by encrypted ones, and points the environment at the proxy.
+    pub fn apply(
+        &self,
+        runner: &str,
+        port: u16,
+        env: &mut Variables,
+        host_keys: &Variables,
+    ) -> io::Result<()> {
         for provider in Provider::ALL {
             let Some(endpoint) = self.endpoints.get(provider.name) else { continue };
-            for name in provider.keys() {
-                if let Some(key) = value(if endpoint.of_host { of_host } else { env }, name) {
-                    env.insert(name.into(), self.seal(endpoint, key)?);
+            for name in provider.api_key_variables() {
+                if let Some(key) = non_empty_value(if endpoint.uses_host_key { host_keys } else { env }, name)
+                {
+                    env.insert(name.into(), self.encrypt_api_key(endpoint, key)?);
                 }
             }
             env.insert(
-                provider.replaced(),
-                if endpoint.given { endpoint.url.clone() } else { String::new() },
+                provider.original_url_variable(),
+                if endpoint.url_is_explicit { endpoint.url.clone() } else { String::new() },
             );
             env.insert(
-                provider.endpoint.into(),
+                provider.url_variable.into(),
                 format!("http://127.0.0.1:{port}/r/{runner}_{}/{}", self.secret, provider.name),
             );
         }
-        let Network { proxy, no_proxy, .. } = Network::of(env, "");
+        // If the runner uses an HTTP proxy, its requests to the model proxy on 127.0.0.1 must bypass that HTTP proxy.
+        let Network { proxy, no_proxy, .. } = Network::from_env(env, "");
         if !proxy.is_empty() && no_proxy != "*" {
             let list = format!("127.0.0.1,{no_proxy}").trim_end_matches(',').to_owned();
             env.extend(["NO_PROXY", "no_proxy"].map(|name| (name.into(), list.clone())));
         }
-        for (name, value) in TIMEOUT.into_iter().filter(|_| self.is_metered()) {
+        for (name, value) in NO_TIMEOUT_VARIABLES.into_iter().filter(|_| self.is_metered()) {
             env.entry(name.into()).or_insert_with(|| value.into());
         }
         Ok(())
@@ -322,11 +367,11 @@ impl Route {
         UnboundKey::new(&AES_256_GCM, &self.cipher_key).ok().map(LessSafeKey::new)
     }
 
-    /// Encrypts a key. The result is bound to the endpoint's URL, so that it cannot be decrypted for a request to the other
-    /// provider.
-    fn seal(&self, endpoint: &Endpoint, key: &str) -> io::Result<String> {
-        let (nonce, mut bytes) = (random::<NONCE_LEN>()?, key.as_bytes().to_vec());
-        let seal = |cipher: LessSafeKey| {
+    /// Encrypts an API key. The result is bound to the endpoint's URL, so that it cannot be decrypted for a request to another
+    /// URL.
+    fn encrypt_api_key(&self, endpoint: &Endpoint, key: &str) -> io::Result<String> {
+        let (nonce, mut bytes) = (random_bytes::<NONCE_LEN>()?, key.as_bytes().to_vec());
+        let encrypt = |cipher: LessSafeKey| {
             cipher
                 .seal_in_place_append_tag(
                     Nonce::assume_unique_for_key(nonce),
@@ -335,12 +380,15 @@ impl Route {
                 )
                 .ok()
         };
-        self.cipher().and_then(seal).ok_or_else(|| io::Error::other("the route of the runner is damaged"))?;
-        Ok(format!("{SEALED_KEY_PREFIX}{}", BASE64URL_NOPAD.encode(&[&nonce[..], &bytes].concat())))
+        self.cipher()
+            .and_then(encrypt)
+            .ok_or_else(|| io::Error::other("the route of the runner is damaged"))?;
+        Ok(format!("{ENCRYPTED_KEY_PREFIX}{}", BASE64URL_NOPAD.encode(&[&nonce[..], &bytes].concat())))
     }
 
-    pub(crate) fn open(&self, endpoint: &Endpoint, sealed: &str) -> Option<String> {
-        let mut bytes = BASE64URL_NOPAD.decode(sealed.strip_prefix(SEALED_KEY_PREFIX)?.as_bytes()).ok()?;
+    pub(crate) fn decrypt_api_key(&self, endpoint: &Endpoint, encrypted: &str) -> Option<String> {
+        let mut bytes =
+            BASE64URL_NOPAD.decode(encrypted.strip_prefix(ENCRYPTED_KEY_PREFIX)?.as_bytes()).ok()?;
         let (nonce, rest) = bytes.split_first_chunk_mut()?;
         let key = self
             .cipher()?
@@ -356,43 +404,49 @@ mod tests {
     use crate::tests::variables;
 
     #[test]
-    fn a_pool_spreads_sessions_and_one_member_less_moves_no_others() {
+    fn a_pool_spreads_sessions_and_removing_a_member_moves_only_its_sessions() {
         let pool = [
             ("ANTHROPIC_API_KEY__A", "a"),
             ("ANTHROPIC_API_KEY__B", "b"),
             ("CLAUDE_CODE_OAUTH_TOKEN__C", "c"),
         ];
-        let key = |members: &[_], session: u32| {
+        let chosen_key = |members: &[_], session: u32| {
             let mut env = variables(members);
             choose_accounts(&mut env, &session.to_string());
             env.into_values().collect::<String>()
         };
         for member in ["a", "b", "c"] {
-            assert!((0..300).filter(|session| key(&pool, *session) == member).count() > 75);
+            assert!((0..300).filter(|session| chosen_key(&pool, *session) == member).count() > 75);
         }
-        assert!(
-            (0..300).all(|session| ["c".to_owned(), key(&pool[..2], session)].contains(&key(&pool, session)))
-        );
-        assert_eq!(key(&[pool[0], ("ANTHROPIC_API_KEY", "own")], 0), "own");
+        assert!((0..300).all(|session| {
+            ["c".to_owned(), chosen_key(&pool[..2], session)].contains(&chosen_key(&pool, session))
+        }));
+        assert_eq!(chosen_key(&[pool[0], ("ANTHROPIC_API_KEY", "own")], 0), "own");
     }
 
     #[test]
-    fn a_key_of_the_host_goes_to_the_hosts_endpoint_only_and_never_to_the_runner() {
-        let (own, of_host) = (Provider::ANTHROPIC, variables(&[("ANTHROPIC_API_KEY", "of-host")]));
-        for (given, wanted) in [
-            (("A", "b"), Some("of-host")),
+    fn the_hosts_api_key_is_sent_only_to_the_hosts_url_and_is_hidden_from_the_runner() {
+        let (provider, host_keys) = (Provider::ANTHROPIC, variables(&[("ANTHROPIC_API_KEY", "of-host")]));
+        for (runner_variable, expected_key) in [
+            (("UNRELATED", "b"), Some("of-host")),
             (("ANTHROPIC_BASE_URL", "http://x.invalid"), None),
             (("ANTHROPIC_API_KEY", "own"), Some("own")),
         ] {
             let (mut route, mut env) =
-                (Route::new("s", Epoch::default(), "p", "h").unwrap(), variables(&[given]));
-            route.plan(Some(own), &env, &Variables::new(), Some(&of_host));
-            route.apply("r", 1, &mut env, &of_host).unwrap();
-            let open = |endpoint| route.open(endpoint, env.get("ANTHROPIC_API_KEY")?);
-            let other = Endpoint::default();
-            assert_eq!((open(&route.endpoints[own.name]).as_deref(), open(&other)), (wanted, None));
-            own.bypass(&mut env);
-            assert_eq!(env, variables(Some(given).filter(|_| wanted != Some("own")).as_slice()));
+                (Route::new("s", Epoch::default(), "p", "h").unwrap(), variables(&[runner_variable]));
+            route.choose_endpoints(Some(provider), &env, &Variables::new(), Some(&host_keys));
+            route.apply("r", 1, &mut env, &host_keys).unwrap();
+            let decrypt = |endpoint| route.decrypt_api_key(endpoint, env.get("ANTHROPIC_API_KEY")?);
+            let other_endpoint = Endpoint::default();
+            assert_eq!(
+                (decrypt(&route.endpoints[provider.name]).as_deref(), decrypt(&other_endpoint)),
+                (expected_key, None)
+            );
+            provider.undo_route(&mut env);
+            assert_eq!(
+                env,
+                variables(Some(runner_variable).filter(|_| expected_key != Some("own")).as_slice())
+            );
         }
     }
 }

@@ -1,5 +1,7 @@
-//! The model proxy's server: accepts the connections of runners, and holds the state that their requests share: each runner's
-//! route (its providers and accounts), the HTTP clients, and the waits for providers' rate limits.
+//! The server of the model proxy, which forwards requests from *runners* (the commands that the cluster runs on this host) to
+//! model providers. The server accepts connections, and holds the state that requests share: each runner's *route* (its providers
+//! and provider accounts), the HTTP clients, and the *gates*, which hold requests back while a provider's rate
+//! limit is in force.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,29 +26,32 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::admit::Runner;
+use crate::admit::RunnerContext;
 use crate::route::Network;
-use crate::{Clocks, Dir, IsOver, boot_ms, locked, relay, upstream, watchdog};
+use crate::{Clocks, Dir, HasRunnerEnded, boot_ms, lock_ignoring_poison, relay, upstream, watchdog};
 
 const CONNECTIONS_MAX: usize = 16_384;
 /// The limit for a connection's buffer. It is small because a buffer keeps its peak size for as long as the response streams.
 const BUFFER_BYTES_MAX: usize = 12 * 1024;
-/// The idle timeout. It is longer than programs keep an idle connection, so that they are the ones to close it.
-const IDLE: Duration = Duration::from_secs(600);
+/// This is longer than clients keep an idle connection, so that the client closes the connection and not the proxy.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay between two requests that have waited for a rate limit.
-const SPACING: Duration = Duration::from_millis(100);
-/// The longest that a rate limit holds back sessions that were not refused themselves. A limit of several days may end early
-/// through a payment.
-const SHARED_WAIT_MS: u64 = 3_600_000;
+/// The delay between two requests that have waited for a rate limit, and the delay after a failed `accept`.
+const SHORT_DELAY: Duration = Duration::from_millis(100);
+/// The longest time for which a gate stays closed. A provider's limit can last for days, but might end early if the account's
+/// owner pays. Other requests must therefore get a chance to try again.
+const GATE_CLOSED_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug)]
 pub(crate) struct Proxy {
+    /// The proxy's directory. It has a subdirectory for each runner, which holds that runner's route.
     pub(crate) dir: Dir,
-    pub(crate) is_over: IsOver,
-    runners: Mutex<BTreeMap<String, Arc<Runner>>>,
+    /// Tells whether a runner has ended or must stop, so that its requests must be refused.
+    pub(crate) has_runner_ended: HasRunnerEnded,
+    runners: Mutex<BTreeMap<String, Arc<RunnerContext>>>,
+    /// One HTTP client for each combination of network settings.
     clients: Mutex<BTreeMap<Network, reqwest::Client>>,
-    /// One gate for each account and model, since providers limit each such pair separately.
+    /// One gate for each provider account and model, since providers limit each such pair separately.
     gates: Mutex<BTreeMap<(String, String), Arc<Gate>>>,
 }
 
@@ -58,32 +63,36 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    pub(crate) fn until(&self) -> u64 {
+    pub(crate) fn closed_until_ms(&self) -> u64 {
         self.until_ms.load(Ordering::Relaxed)
     }
 
     pub(crate) fn close(&self, until_ms: u64) {
-        self.until_ms.fetch_max(until_ms.min(boot_ms() + SHARED_WAIT_MS), Ordering::Relaxed);
+        self.until_ms.fetch_max(until_ms.min(boot_ms() + GATE_CLOSED_MS_MAX), Ordering::Relaxed);
     }
 
-    /// Lets waiting requests through one at a time, so that a new refusal stops the later ones.
-    pub(crate) async fn turn(&self) {
-        let _first = self.queue.lock().await;
-        if self.until() <= boot_ms() {
-            tokio::time::sleep(SPACING).await;
+    /// Lets waiting requests through one at a time. If the provider refuses one of them, the gate can thus close again before the
+    /// rest are sent.
+    pub(crate) async fn wait_for_turn(&self) {
+        let _guard = self.queue.lock().await;
+        if self.closed_until_ms() <= boot_ms() {
+            tokio::time::sleep(SHORT_DELAY).await;
         }
     }
 }
 
 impl Proxy {
-    /// Parses `/r/RUNNER_SECRET/PROVIDER/PATH`.
-    pub(crate) fn find<'a>(&self, path: &'a str) -> Option<(Arc<Runner>, &'a str, &'a str)> {
+    /// Parses `/r/<runner>_<secret>/<provider>/<rest>` and checks the secret. Returns the runner, the provider and the rest of
+    /// the path.
+    pub(crate) fn authenticate<'a>(&self, path: &'a str) -> Option<(Arc<RunnerContext>, &'a str, &'a str)> {
         let mut parts = path.strip_prefix("/r/")?.splitn(3, '/');
         let ((name, secret), provider) = (parts.next()?.split_once('_')?, parts.next()?);
-        let mut runners = locked(&self.runners);
+        let mut runners = lock_ignoring_poison(&self.runners);
         if !runners.contains_key(name) {
-            runners
-                .insert(name.into(), Arc::new(Runner::load(&self.dir, name, self.is_over, Clocks::SYSTEM)?));
+            runners.insert(
+                name.into(),
+                Arc::new(RunnerContext::load(&self.dir, name, self.has_runner_ended, Clocks::SYSTEM)?),
+            );
         }
         let runner = runners.get(name).filter(|runner| runner.route.endpoints.contains_key(provider))?;
         bool::from(runner.route.secret.as_bytes().ct_eq(secret.as_bytes()))
@@ -91,32 +100,42 @@ impl Proxy {
     }
 
     pub(crate) fn client(&self, network: &Network) -> reqwest::Result<reqwest::Client> {
-        let mut clients = locked(&self.clients);
+        let mut clients = lock_ignoring_poison(&self.clients);
         if !clients.contains_key(network) {
-            clients.insert(network.clone(), upstream::client(network)?);
+            clients.insert(network.clone(), upstream::build_client(network)?);
         }
         Ok(clients[network].clone())
     }
 
+    /// The gate for the account and model that a request uses. Both are taken from `item`, the request's usage record.
     pub(crate) fn gate(&self, item: &UsageItem) -> Arc<Gate> {
-        Arc::clone(locked(&self.gates).entry((item.account.clone(), item.model.clone())).or_default())
+        Arc::clone(
+            lock_ignoring_poison(&self.gates).entry((item.account.clone(), item.model.clone())).or_default(),
+        )
     }
 
     /// Drops the runners whose directory is gone, and the clients and gates that are no longer in use.
     fn drop_unused(&self) {
-        let mut runners = locked(&self.runners);
+        let mut runners = lock_ignoring_poison(&self.runners);
         runners.retain(|_, runner| runner.path.exists());
         let endpoints = || runners.values().flat_map(|runner| runner.route.endpoints.values());
-        locked(&self.clients).retain(|network, _| endpoints().any(|endpoint| endpoint.network == *network));
-        locked(&self.gates).retain(|_, gate| Arc::strong_count(gate) > 1 || gate.until() > boot_ms());
+        lock_ignoring_poison(&self.clients)
+            .retain(|network, _| endpoints().any(|endpoint| endpoint.network == *network));
+        lock_ignoring_poison(&self.gates)
+            .retain(|_, gate| Arc::strong_count(gate) > 1 || gate.closed_until_ms() > boot_ms());
     }
 }
 
-/// Serves until no runner needs the proxy, or until it is retired and its last response has ended.
-pub(crate) async fn serve(listener: TcpListener, dir: Dir, is_over: IsOver, retire: CancellationToken) {
+/// Serves until no runner needs the proxy or `shutdown` is cancelled. It then waits for the responses in progress.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    dir: Dir,
+    has_runner_ended: HasRunnerEnded,
+    shutdown: CancellationToken,
+) {
     let proxy = Arc::new(Proxy {
         dir,
-        is_over,
+        has_runner_ended,
         runners: Mutex::default(),
         clients: Mutex::default(),
         gates: Mutex::default(),
@@ -125,15 +144,15 @@ pub(crate) async fn serve(listener: TcpListener, dir: Dir, is_over: IsOver, reti
     loop {
         tokio::select! {
             biased;
-            () = retire.cancelled() => break,
-            _ = cleanup.tick() => match watchdog::is_needed(&proxy.dir, is_over) {
+            () = shutdown.cancelled() => break,
+            _ = cleanup.tick() => match watchdog::is_needed(&proxy.dir, has_runner_ended) {
                 true => proxy.drop_unused(),
-                false => retire.cancel(),
+                false => shutdown.cancel(),
             },
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(connection(Arc::clone(&proxy), stream, retire.clone()))),
-                // Out of file descriptors; open connections continue.
-                Err(_) => tokio::time::sleep(SPACING).await,
+                Ok((stream, _)) => drop(connections.spawn(serve_client(Arc::clone(&proxy), stream, shutdown.clone()))),
+                // The process has probably run out of file descriptors. Open connections are not affected.
+                Err(_) => tokio::time::sleep(SHORT_DELAY).await,
             },
         }
     }
@@ -141,24 +160,24 @@ pub(crate) async fn serve(listener: TcpListener, dir: Dir, is_over: IsOver, reti
     connections.wait().await;
 }
 
-async fn connection(proxy: Arc<Proxy>, stream: TcpStream, retire: CancellationToken) {
+async fn serve_client(proxy: Arc<Proxy>, stream: TcpStream, shutdown: CancellationToken) {
     stream.set_nodelay(true).ok();
-    let service = service_fn(move |request| framed(Arc::clone(&proxy), request));
+    let service = service_fn(move |request| handle_request(Arc::clone(&proxy), request));
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(BUFFER_BYTES_MAX);
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    if retire.run_until_cancelled(connection.as_mut()).await.is_none() {
+    if shutdown.run_until_cancelled(connection.as_mut()).await.is_none() {
         connection.as_mut().graceful_shutdown();
         connection.await.ok();
     }
 }
 
-fn framed(
+fn handle_request(
     proxy: Arc<Proxy>,
     request: Request<Incoming>,
 ) -> BoxFuture<'static, Result<Response<UnsyncBoxBody<Bytes, std::io::Error>>, Infallible>> {
-    let boxed = |answer: relay::HttpResponse| {
+    let box_body = |answer: relay::HttpResponse| {
         Ok(answer.map(|body| UnsyncBoxBody::new(StreamBody::new(body.map_ok(Frame::data)))))
     };
-    relay::answer(proxy, request).map(boxed).boxed()
+    relay::handle_request(proxy, request).map(box_body).boxed()
 }

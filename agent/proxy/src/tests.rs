@@ -57,13 +57,13 @@ impl Host {
             (variables(&[("ANTHROPIC_BASE_URL", &url), ("ANTHROPIC_API_KEY", "made-up")]), Variables::new());
         env.extend(more(provider.local_addr().unwrap()));
         let mut route = Route::new("s", Default::default(), "p", "h").unwrap();
-        route.plan(Some(Provider::ANTHROPIC), &env, &none, Some(&none));
+        route.choose_endpoints(Some(Provider::ANTHROPIC), &env, &none, Some(&none));
         route.apply("one", listener.local_addr().unwrap().port(), &mut env, &none).unwrap();
-        ["one", "other"].iter().for_each(|name| dir.save(name, &route).unwrap());
+        ["one", "other"].iter().for_each(|name| dir.save_route(name, &route).unwrap());
         runtime.spawn(serve::serve(
             listener,
             dir.clone(),
-            |dir, name| dir.of(name).join("over").exists(),
+            |dir, name| dir.runner_dir(name).join("over").exists(),
             CancellationToken::new(),
         ));
         Self {
@@ -105,9 +105,9 @@ impl Host {
     }
 
     fn grant(&mut self, amount: u64, until_ms: u64, recalled: bool) {
-        self.reporter.report(false).unwrap();
+        self.reporter.build_report(false).unwrap();
         let allowances = vec![Allowance { usd: false, amount, until_ms, recalled }];
-        self.reporter.accept(SpendingTerms { known: true, allowances, ..Default::default() }).unwrap();
+        self.reporter.apply_reply(SpendingTerms { known: true, allowances, ..Default::default() }).unwrap();
     }
 
     #[track_caller]
@@ -127,7 +127,7 @@ fn read_until(mut stream: impl Read, end: &str) -> String {
 
 /// The reported input tokens and output tokens, and whether they are estimated.
 fn totals(dir: &Dir, runner: &str) -> Vec<(u64, u64, bool)> {
-    let totals = Reporter::new(dir, runner).unwrap().report(false).unwrap().totals;
+    let totals = Reporter::new(dir, runner).unwrap().build_report(false).unwrap().totals;
     totals
         .into_iter()
         .map(|it| (it.usage.unwrap().input, it.usage.unwrap().output, it.item.unwrap().estimated))
@@ -135,12 +135,12 @@ fn totals(dir: &Dir, runner: &str) -> Vec<(u64, u64, bool)> {
 }
 
 #[test]
-fn s9_the_estimate_is_written_before_a_request_leaves_and_the_count_before_its_last_byte() {
+fn s9_the_estimate_is_saved_before_the_request_is_sent_and_the_exact_usage_before_the_response_ends() {
     let host = Host::new();
     // Copies the files to another runner, and so reports what a proxy that was killed now would leave behind.
-    let left = || {
-        for file in host.dir.of("one").read_dir().unwrap().flatten() {
-            std::fs::copy(file.path(), host.dir.of("other").join(file.file_name())).unwrap();
+    let usage_if_killed = || {
+        for file in host.dir.runner_dir("one").read_dir().unwrap().flatten() {
+            std::fs::copy(file.path(), host.dir.runner_dir("other").join(file.file_name())).unwrap();
         }
         totals(&host.dir, "other")
     };
@@ -152,22 +152,27 @@ fn s9_the_estimate_is_written_before_a_request_leaves_and_the_count_before_its_l
             .all(|part| request.contains(part)),
         "{request}"
     );
-    assert_eq!((left(), totals(&host.dir, "one")), (vec![(ESTIMATE, 0, true)], vec![]));
+    assert_eq!((usage_if_killed(), totals(&host.dir, "one")), (vec![(ESTIMATE, 0, true)], vec![]));
     assert!(read_until(&program, "\r\n\r\n").contains("x-other: 2"));
     for (part, wanted) in [(START, (70, 1, true)), (END, (70, 5, false))] {
         provider.write_all(part.as_bytes()).unwrap();
-        assert_eq!((read_until(&program, part).as_str(), left()), (part, vec![wanted]));
+        assert_eq!((read_until(&program, part).as_str(), usage_if_killed()), (part, vec![wanted]));
     }
     for input in [0, 70] {
-        estimate(&host.dir, "one", "m", Usage { input: input * 2, ..Usage::default() }).unwrap();
+        record_estimated_usage(&host.dir, "one", "m", Usage { input: input * 2, ..Usage::default() })
+            .unwrap();
     }
-    assert_eq!(totals(&host.dir, "one"), [(70, 5, false)], "the transcript adds nothing");
+    assert_eq!(
+        totals(&host.dir, "one"),
+        [(70, 5, false)],
+        "usage in the transcript is not counted a second time"
+    );
 }
 
 #[test]
 fn an_unusual_response_is_relayed_or_explained_and_charged_only_if_a_model_answered() {
     let whole = "{\n\"usage\": {\"input_tokens\": 3,\n\"output_tokens\": 4}}";
-    for (head, body, status, words, charged) in [
+    for (head, body, status, expected_text, charged) in [
         ("200 OK", whole, "200", whole, Some((3, 4, false))),
         ("200 OK", "{}", "200", "{}", Some((ESTIMATE, 0, true))),
         (STREAM, START, "200", START, Some((70, 1, true))),
@@ -182,7 +187,7 @@ fn an_unusual_response_is_relayed_or_explained_and_charged_only_if_a_model_answe
         host.answer(head, body);
         let answer = read_until(&program, "\0");
         assert!(
-            answer[9..].starts_with(status) && answer.contains(words) && !answer.contains("made-up"),
+            answer[9..].starts_with(status) && answer.contains(expected_text) && !answer.contains("made-up"),
             "{answer}"
         );
         assert_eq!(totals(&host.dir, "one"), Vec::from_iter(charged), "{head}");
@@ -190,9 +195,9 @@ fn an_unusual_response_is_relayed_or_explained_and_charged_only_if_a_model_answe
 }
 
 #[test]
-fn a_wrong_secret_or_key_goes_nowhere() {
+fn a_request_with_a_wrong_secret_or_key_is_not_forwarded() {
     for (name, part, status) in
-        [("ANTHROPIC_BASE_URL", "one_", " 404 "), ("ANTHROPIC_API_KEY", route::SEALED_KEY_PREFIX, " 402 ")]
+        [("ANTHROPIC_BASE_URL", "one_", " 404 "), ("ANTHROPIC_API_KEY", route::ENCRYPTED_KEY_PREFIX, " 402 ")]
     {
         let mut host = Host::new();
         host.env.insert(name.into(), host.env[name].replace(part, &format!("{part}AAAA")));
@@ -201,13 +206,13 @@ fn a_wrong_secret_or_key_goes_nowhere() {
 }
 
 #[test]
-fn s8_nothing_goes_out_after_the_deadline_not_even_what_has_waited() {
+fn s8_no_request_is_forwarded_after_the_deadline_not_even_a_waiting_one() {
     let mut host = Host::new();
     host.grant(0, u64::MAX, false);
-    let waited = host.ask();
+    let waiting = host.ask();
     host.assert_request_waits();
-    std::fs::write(host.dir.of("one").join("over"), "").unwrap();
-    assert!(read_until(&waited, "has ended").ends_with("has ended"));
+    std::fs::write(host.dir.runner_dir("one").join("over"), "").unwrap();
+    assert!(read_until(&waiting, "has ended").ends_with("has ended"));
     host.grant(1_000_000, u64::MAX, false);
     for program in [host.ask(), host.ask_for("messages/count_tokens")] {
         assert!(read_until(&program, "has ended").ends_with("has ended"));
@@ -216,34 +221,37 @@ fn s8_nothing_goes_out_after_the_deadline_not_even_what_has_waited() {
 }
 
 #[test]
-fn s10_a_request_needs_a_grant_that_covers_it_has_not_ended_and_was_not_returned() {
+fn s10_a_request_needs_a_grant_that_is_large_enough_unexpired_and_not_returned() {
     for (amount, until_ms, recalled) in
         [(ESTIMATE - 1, u64::MAX, false), (9999, 0, false), (9999, u64::MAX, true)]
     {
         let mut host = Host::new();
         host.grant(amount, until_ms, recalled);
-        assert_eq!(host.reporter.report(false).unwrap().ask.is_some(), recalled);
+        assert_eq!(host.reporter.build_report(false).unwrap().ask.is_some(), recalled);
         let _first = host.ask();
         host.assert_request_waits();
-        assert_eq!(host.reporter.report(false).unwrap().ask.unwrap().next.unwrap().tokens, ESTIMATE);
+        assert_eq!(host.reporter.build_report(false).unwrap().ask.unwrap().next.unwrap().tokens, ESTIMATE);
         host.grant(500, u64::MAX, false);
         let (mut running, _) = host.answer(STREAM, START);
         let second = host.ask();
         host.assert_request_waits();
         running.write_all(END.as_bytes()).unwrap();
         host.answer(STREAM, END);
-        assert!(read_until(&second, END).ends_with(END), "once the first answer is known to be short");
+        assert!(
+            read_until(&second, END).ends_with(END),
+            "the second request proceeds once the first has used less than it reserved"
+        );
     }
 }
 
 #[test]
-fn a_frozen_proxy_holds_up_no_report_and_keeps_the_grants_that_it_may_be_using() {
+fn a_frozen_proxy_blocks_no_report_and_keeps_the_grants_that_it_may_be_using() {
     let mut host = Host::new();
     host.grant(9999, u64::MAX, true);
-    let frozen = files::lock(&host.dir.of("one")).unwrap();
-    assert_eq!(host.reporter.report(false).unwrap().ask, None);
+    let frozen = files::lock(&host.dir.runner_dir("one")).unwrap();
+    assert_eq!(host.reporter.build_report(false).unwrap().ask, None);
     drop(frozen);
-    assert!(host.reporter.report(false).unwrap().ask.is_some());
+    assert!(host.reporter.build_report(false).unwrap().ask.is_some());
 }
 
 #[test]
@@ -262,7 +270,7 @@ fn a_waiting_request_is_pinged_and_a_disconnected_one_leaves_the_queue() {
 }
 
 #[test]
-fn a_refusal_with_a_time_is_waited_out_and_not_passed_on() {
+fn a_429_with_retry_after_is_retried_and_not_passed_on() {
     let (host, began) = (Host::new(), Instant::now());
     let program = host.ask();
     host.answer("429 No\r\nretry-after: 2", "");
@@ -276,12 +284,12 @@ fn a_refusal_with_a_time_is_waited_out_and_not_passed_on() {
 #[tokio::test]
 async fn requests_pass_the_gate_one_at_a_time() {
     let (gate, began) = (serve::Gate::default(), Instant::now());
-    tokio::join!(gate.turn(), gate.turn(), gate.turn());
+    tokio::join!(gate.wait_for_turn(), gate.wait_for_turn(), gate.wait_for_turn());
     assert!(began.elapsed() >= Duration::from_millis(300));
 }
 
 #[test]
-fn https_goes_through_the_sessions_own_proxy_to_a_server_that_it_trusts_and_to_no_other() {
+fn https_uses_the_sessions_https_proxy_and_reaches_only_trusted_servers() {
     for is_trusted in [true, false] {
         let [own, other] =
             [(); 2].map(|()| rcgen::generate_simple_self_signed(["localhost".into()]).unwrap());

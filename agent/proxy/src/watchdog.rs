@@ -1,7 +1,12 @@
-//! Starts and supervises the model proxy's two processes. A small parent, the watchdog, keeps the listening socket open while the
-//! server process crashes or is replaced, since any other process that took the port would receive the runners' logins. Both
-//! processes have the socket as stdin and the lock file as stdout, run in the proxy's directory, and exit when no runner needs
-//! them.
+//! Starts and supervises the model proxy. *Runners*, the commands that the cluster runs on this host, send their requests for
+//! language models through this proxy. It is started by the *host agent*, the daemon `stratavore-agent`.
+//!
+//! The proxy consists of two processes: the server, and its small parent, the watchdog. The watchdog keeps the listening socket
+//! open while the server crashes or is replaced. Otherwise another process could take the port and receive the credentials in the
+//! runners' requests.
+//!
+//! Both processes have the socket as stdin, and run in the proxy's directory. Their stdout is a lock file, which therefore stays
+//! locked while either of them runs. Both exit when no runner needs the proxy.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,91 +21,108 @@ use rustix::process::{Pid, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Dir, IsOver, files, serve};
+use crate::{Dir, HasRunnerEnded, files, serve};
 
-/// First argument of `stratavore-agent`.
-pub const ARGUMENT: &str = "proxy";
-const SERVE: &str = "serve";
-/// The process name. It differs from the agent's, because a user who kills the agent by name means to leave sessions running.
-const NAME: &str = "stratavore-proxy";
-const OWN_PROGRAM: &str = "/proc/self/exe";
+/// The subcommand of `stratavore-agent` that runs the proxy.
+pub const SUBCOMMAND: &str = "proxy";
+/// The argument after the subcommand that selects the server instead of the watchdog.
+const SERVE_ARGUMENT: &str = "serve";
+/// The proxy's `argv[0]`. It differs from the host agent's name, so that a user who kills the host agent by name does not also
+/// kill the proxy, which the runners still need.
+const PROCESS_NAME: &str = "stratavore-proxy";
+const CURRENT_EXE: &str = "/proc/self/exe";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const BACKLOG: i32 = 4096;
-/// The most threads that wait for the disk.
+const LISTEN_BACKLOG: i32 = 4096;
+/// The maximum number of threads for blocking disk I/O.
 const BLOCKING_THREADS_MAX: usize = 16;
 
-/// Whether a running runner is pointed at the proxy.
-pub fn is_needed(dir: &Dir, is_over: IsOver) -> bool {
+/// Whether any runner that has not ended is configured to send its requests through the proxy. A runner's *route* holds its
+/// proxy settings.
+pub fn is_needed(dir: &Dir, has_runner_ended: HasRunnerEnded) -> bool {
     dir.runners()
         .iter()
-        .any(|name| !is_over(dir, name) && dir.route(name).is_some_and(|route| route.is_proxied()))
+        .any(|name| !has_runner_ended(dir, name) && dir.route(name).is_some_and(|route| route.is_proxied()))
 }
 
-/// Ensures that a proxy is serving with the calling agent's own binary, and returns its port. Calls must not overlap. If the old
-/// port is taken, another one is chosen only if `may_move` is set.
-pub fn ensure(dir: &Dir, may_move: bool) -> io::Result<u16> {
-    let own = fs::metadata(OWN_PROGRAM)?;
-    let (path, identity) = (dir.0.join("program"), format!("{} {}\n", own.ino(), own.mtime()));
+/// Ensures that a proxy is running with the same executable as the calling host agent, and returns the proxy's port. Calls must
+/// not overlap.
+///
+/// A new proxy listens on the same port as the previous one. If that port is taken, this function fails, unless `allow_new_port`
+/// is set.
+pub fn ensure_running(dir: &Dir, allow_new_port: bool) -> io::Result<u16> {
+    // The file `program` tells the watchdog which executable to run as the server. Its first line holds the executable's inode
+    // and modification time, and its second line holds the path.
+    let executable = fs::metadata(CURRENT_EXE)?;
+    let (path, identity) = (dir.0.join("program"), format!("{} {}\n", executable.ino(), executable.mtime()));
     if !files::read::<String>(&path)?.starts_with(&identity) {
         files::write(&path, &format!("{identity}{}", std::env::current_exe()?.display()))?;
     }
-    let before = u16::try_from(files::read::<u32>(&dir.0.join("port"))?).unwrap_or(0);
+    let previous_port = u16::try_from(files::read::<u32>(&dir.0.join("port"))?).unwrap_or(0);
     let lock = File::create(dir.0.join("lock"))?;
     match lock.try_lock() {
-        Err(fs::TryLockError::WouldBlock) => return Ok(before),
+        // A proxy is already running.
+        Err(fs::TryLockError::WouldBlock) => return Ok(previous_port),
         other => other?,
     }
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    let listener = bind(before).or_else(|error| if may_move { bind(0) } else { Err(error) })?;
-    rustix::net::listen(&listener, BACKLOG)?;
+    let listener = bind(previous_port).or_else(|error| if allow_new_port { bind(0) } else { Err(error) })?;
+    rustix::net::listen(&listener, LISTEN_BACKLOG)?;
     let port = listener.local_addr()?.port();
     files::write(&dir.0.join("port"), &u32::from(port))?;
-    let mut command = tokio::process::Command::new(OWN_PROGRAM);
-    command.arg0(NAME).arg(ARGUMENT).env_clear().current_dir(&dir.0);
+    let mut command = tokio::process::Command::new(CURRENT_EXE);
+    command.arg0(PROCESS_NAME).arg(SUBCOMMAND).env_clear().current_dir(&dir.0);
     let mut child = command.stdin(OwnedFd::from(listener)).stdout(lock).stderr(Stdio::null()).spawn()?;
     tokio::spawn(async move { child.wait().await });
     Ok(port)
 }
 
-/// Entry of `stratavore-agent proxy`.
-pub fn main(is_over: IsOver) -> ExitCode {
+/// The entry point of `stratavore-agent proxy`, for both the watchdog and the server.
+pub fn main(has_runner_ended: HasRunnerEnded) -> ExitCode {
     if rustix::net::sockopt::socket_acceptconn(io::stdin()) != Ok(true) {
         eprintln!(
-            "error: the model proxy cannot be started by hand\ncause: the agent gives it its socket\nnext: stratavore-agent run"
+            "error: the model proxy cannot be started by hand\ncause: it needs a listening socket from the host agent\n\
+             next: stratavore-agent run"
         );
         return ExitCode::from(2);
     }
+    // The kernel limits this name to 15 bytes, so it is an abbreviation of `PROCESS_NAME`.
     rustix::thread::set_name(c"stratavore-prx").ok();
-    // Relative, so that the data directory may be renamed.
+    // The working directory is the proxy's directory. A relative path stays valid even if a parent directory is renamed.
     let dir = Dir(".".into());
-    if std::env::args_os().nth(2).is_some_and(|word| word == SERVE) {
-        return ExitCode::from(u8::from(run_server(dir, is_over).is_err()));
+    if std::env::args_os().nth(2).is_some_and(|word| word == SERVE_ARGUMENT) {
+        return ExitCode::from(u8::from(run_server(dir, has_runner_ended).is_err()));
     }
     rustix::process::setsid().ok();
-    supervise(&dir, is_over);
+    supervise(&dir, has_runner_ended);
     ExitCode::SUCCESS
 }
 
-/// The watchdog's loop: keeps one server process running, and replaces it when the agent names another binary.
-fn supervise(dir: &Dir, is_over: IsOver) {
-    let (mut serving, mut retired) = (None::<(Child, String)>, Vec::<Child>::new());
+/// The watchdog's loop. It keeps one server process running, and replaces the server when the file `program` changes. It returns
+/// when no runner needs the proxy and every server has exited.
+fn supervise(dir: &Dir, has_runner_ended: HasRunnerEnded) {
+    // The current server, and what the file `program` contained when that server was started.
+    let mut server = None::<(Child, String)>;
+    // The servers that were sent SIGTERM and have not exited yet.
+    let mut stopping_servers = Vec::<Child>::new();
     let is_running = |child: &mut Child| matches!(child.try_wait(), Ok(None));
     loop {
-        let wanted = is_needed(dir, is_over)
+        let wanted_program = is_needed(dir, has_runner_ended)
             .then(|| files::read::<String>(&dir.0.join("program")).unwrap_or_default());
-        serving.take_if(|(child, _)| !is_running(child));
-        if let Some((child, _)) = serving.take_if(|(_, program)| Some(&*program) != wanted.as_ref()) {
+        server.take_if(|(child, _)| !is_running(child));
+        if let Some((child, _)) = server.take_if(|(_, program)| Some(&*program) != wanted_program.as_ref()) {
             rustix::process::kill_process(Pid::from_child(&child), Signal::TERM).ok();
-            retired.push(child);
+            stopping_servers.push(child);
         }
-        retired.retain_mut(is_running);
-        match wanted {
-            None if retired.is_empty() => return,
-            Some(program) if serving.is_none() => {
-                let start = |path: &str| Command::new(path).arg0(NAME).args([ARGUMENT, SERVE]).spawn().ok();
+        stopping_servers.retain_mut(is_running);
+        match wanted_program {
+            None if stopping_servers.is_empty() => return,
+            Some(program) if server.is_none() => {
+                let start = |path: &str| {
+                    Command::new(path).arg0(PROCESS_NAME).args([SUBCOMMAND, SERVE_ARGUMENT]).spawn().ok()
+                };
                 let child =
-                    program.split_once('\n').and_then(|(_, path)| start(path)).or_else(|| start(OWN_PROGRAM));
-                serving = child.map(|child| (child, program));
+                    program.split_once('\n').and_then(|(_, path)| start(path)).or_else(|| start(CURRENT_EXE));
+                server = child.map(|child| (child, program));
             }
             _ => {}
         }
@@ -108,8 +130,8 @@ fn supervise(dir: &Dir, is_over: IsOver) {
     }
 }
 
-/// The server process. After SIGTERM it finishes the responses in progress and exits.
-fn run_server(dir: Dir, is_over: IsOver) -> io::Result<()> {
+/// Runs the server. After SIGTERM it finishes the responses in progress and exits.
+fn run_server(dir: Dir, has_runner_ended: HasRunnerEnded) -> io::Result<()> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -117,13 +139,13 @@ fn run_server(dir: Dir, is_over: IsOver) -> io::Result<()> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let (retire, mut terminate) = (CancellationToken::new(), signal(SignalKind::terminate())?);
-        let guard = retire.clone().drop_guard();
+        let (shutdown, mut terminate) = (CancellationToken::new(), signal(SignalKind::terminate())?);
+        let cancel_on_drop = shutdown.clone().drop_guard();
         tokio::spawn(async move {
             terminate.recv().await;
-            drop(guard);
+            drop(cancel_on_drop);
         });
-        serve::serve(tokio::net::TcpListener::from_std(listener)?, dir, is_over, retire).await;
+        serve::serve(tokio::net::TcpListener::from_std(listener)?, dir, has_runner_ended, shutdown).await;
         Ok(())
     })
 }

@@ -1,19 +1,22 @@
-//! Parses a control sequence (CSI).
+//! Parses a terminal control sequence, which is an escape sequence that starts with `ESC [` (the Control Sequence Introducer,
+//! CSI).
 
-/// `ESC [ prefix params intermediate action`.
+/// The parts of a control sequence, whose form is `ESC [ prefix params intermediate action`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Csi<'a> {
-    /// One of `< = > ?`, else 0.
+    /// One of `< = > ?`, or 0 if the sequence has no prefix.
     pub(crate) prefix: u8,
-    /// Digits, semicolons and colons.
+    /// The parameters, separated by semicolons. Each consists of digits, and can have several parts that are separated by colons.
     pub(crate) params: &'a [u8],
-    /// The single intermediate, else 0. Sequences with more than one do not exist in practice.
+    /// The intermediate byte (0x20 to 0x2f), or 0 if there is none. The standard allows several, but that does not occur in
+    /// practice.
     pub(crate) intermediate: u8,
+    /// The final byte, which selects what the sequence does.
     pub(crate) action: u8,
 }
 
 impl<'a> Csi<'a> {
-    /// Parses the bytes after `ESC [`; `None` if they are not a sequence.
+    /// Parses the bytes after `ESC [`. Returns `None` if they do not form a valid control sequence.
     pub(crate) fn parse(body: &'a [u8]) -> Option<Self> {
         let (&action, rest) = body.split_last()?;
         let (prefix, rest) = match rest {
@@ -24,32 +27,32 @@ impl<'a> Csi<'a> {
             [params @ .., intermediate @ 0x20..=0x2f] => (params, *intermediate),
             _ => (rest, 0),
         };
-        let valid = params.iter().all(|byte| matches!(byte, b'0'..=b';'));
-        valid.then_some(Self { prefix, params, intermediate, action })
+        let is_valid = params.iter().all(|byte| matches!(byte, b'0'..=b';'));
+        is_valid.then_some(Self { prefix, params, intermediate, action })
     }
 
-    /// Each parameter with its colon-separated parts. No parameter counts as one that is empty.
-    pub(crate) fn fields(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    /// Returns the bytes of each parameter, including any colons. If the sequence has no parameters, this yields one empty slice.
+    pub(crate) fn raw_params(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.params.split(|byte| *byte == b';')
     }
 
-    /// First part of parameter `at`, 0 when absent.
-    pub(crate) fn param(&self, at: usize) -> u16 {
-        self.fields().nth(at).map_or(0, number)
+    /// Returns the number in the parameter at `index` (before any colon), or 0 if the parameter is absent or empty.
+    pub(crate) fn param(&self, index: usize) -> u16 {
+        self.raw_params().nth(index).map_or(0, leading_number)
     }
 
-    /// As [`Csi::param`], with 0 standing for `default`.
-    pub(crate) fn param_or(&self, at: usize, default: u16) -> u16 {
-        match self.param(at) {
+    /// Like [`Csi::param`], but returns `default` instead of 0.
+    pub(crate) fn param_or(&self, index: usize, default: u16) -> u16 {
+        match self.param(index) {
             0 => default,
             value => value,
         }
     }
 }
 
-/// The number that a field begins with; 0 without one.
-pub(crate) fn number(field: &[u8]) -> u16 {
-    let digits = field.iter().take_while(|byte| byte.is_ascii_digit());
+/// Parses the digits at the start of a parameter. Returns 0 if there are none.
+pub(crate) fn leading_number(param: &[u8]) -> u16 {
+    let digits = param.iter().take_while(|byte| byte.is_ascii_digit());
     digits.fold(0u16, |value, byte| value.saturating_mul(10).saturating_add(u16::from(byte - b'0')))
 }
 

@@ -1,20 +1,24 @@
-//! Tracks the terminal colours that a program has changed: the palette (OSC 4), and text, background, cursor and selection (OSC 10 to
-//! 19). Only those are ever reset, since the others may be the user's own theme.
+//! Tracks the terminal colours that a program has changed with OSC (Operating System Command) escape sequences. OSC 4 sets an
+//! entry of the palette, and OSC 10 to 19 set the *dynamic* colours, such as those of the text, background and cursor. Adding 100
+//! to the OSC number gives the sequence that resets the colour.
+//!
+//! This module resets only colours that the program has changed, because the other colours might come from the user's own theme.
 
 use std::collections::BTreeMap;
 use std::io::Write;
 
-/// Longest name of a colour that is kept.
-const VALUE_MAX: usize = 64;
+/// The maximum length of a colour value, such as `rgb:ff/00/00`. Longer values are ignored.
+const VALUE_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Slot {
+    /// An entry of the palette.
     Indexed(u8),
-    /// By the number of its OSC.
+    /// A dynamic colour, identified by the OSC number that sets it.
     Dynamic(u16),
 }
 
-/// The colours that the program has changed. The value is `None` for a colour that it has reset since.
+/// The colours that the program has changed. The value is `None` if the program has reset the colour again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Palette(BTreeMap<Slot, Option<String>>);
 
@@ -28,7 +32,9 @@ impl Palette {
                     self.set(Slot::Indexed(index), value);
                 }
             }
-            10..=19 => (number..20).zip(fields).for_each(|(at, value)| self.set(Slot::Dynamic(at), value)),
+            // Each further argument sets the next dynamic colour.
+            10..=19 => (number..20).zip(fields).for_each(|(osc, value)| self.set(Slot::Dynamic(osc), value)),
+            // Reset all palette entries. They sort before the dynamic colours.
             104 if arguments.is_empty() => {
                 self.0.range_mut(..Slot::Dynamic(0)).for_each(|(_, value)| *value = None);
             }
@@ -39,7 +45,8 @@ impl Palette {
     }
 
     fn set(&mut self, slot: Slot, value: &str) {
-        if value != "?" && (1..=VALUE_MAX).contains(&value.len()) {
+        // The value `?` only queries the colour.
+        if value != "?" && (1..=VALUE_BYTES_MAX).contains(&value.len()) {
             self.0.insert(slot, Some(value.to_owned()));
         }
     }
@@ -49,10 +56,11 @@ impl Palette {
     }
 
     /// A copy in which every changed colour is reset.
-    pub(crate) fn reset(&self) -> Self {
+    pub(crate) fn with_all_reset(&self) -> Self {
         Self(self.0.keys().map(|slot| (*slot, None)).collect())
     }
 
+    /// Writes the escape sequences that set or reset each tracked colour.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         for colour in &self.0 {
             match colour {

@@ -1,23 +1,29 @@
-//! The pen that text is drawn with: colours, attributes (SGR) and a hyperlink (OSC 8).
+//! The *pen* of a terminal emulator: the colours, attributes and hyperlink with which new text is drawn.
+//!
+//! A program sets colours and attributes with the escape sequence SGR (Select Graphic Rendition), `ESC [ codes m`. It sets a
+//! hyperlink with the escape sequence OSC 8.
 
 use std::io::Write;
 use std::sync::Arc;
 
-use crate::csi::{Csi, number};
+use crate::csi::{Csi, leading_number};
 
-/// The SGR numbers that set and reset each attribute: bold, dim, italic, blink, inverse, hidden, strike-through, overline.
-const ATTRIBUTES: [(u16, u16); 8] = [(1, 22), (2, 22), (3, 23), (5, 25), (7, 27), (8, 28), (9, 29), (53, 55)];
+/// For each attribute, the SGR codes that turn it on and off. The attributes are bold, dim, italic, blink, inverse, hidden,
+/// strike-through and overline.
+const ATTRIBUTE_CODES: [(u16, u16); 8] =
+    [(1, 22), (2, 22), (3, 23), (5, 25), (7, 27), (8, 28), (9, 29), (53, 55)];
 
-/// Ends a hyperlink.
+/// The escape sequence that ends a hyperlink.
 pub(crate) const LINK_END: &[u8] = b"\x1b]8;;\x1b\\";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Colour {
     #[default]
     Default,
-    /// One of the 16 basic colours, by its SGR number. Terminals brighten these when bold, but not their equivalents in the
-    /// palette.
+    /// One of the 16 basic colours, stored as its SGR code. It is distinct from the same colour as `Indexed`, because terminals
+    /// brighten only basic colours in bold text.
     Basic(u8),
+    /// A colour of the 256-colour palette.
     Indexed(u8),
     Rgb([u8; 3]),
 }
@@ -25,11 +31,11 @@ enum Colour {
 /// Everything that SGR sets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Style {
-    /// The colours of text, background and underline: SGR 38, 48 and 58.
+    /// The colours of the text, the background and the underline, in that order.
     colours: [Colour; 3],
-    /// A bit for each of [`ATTRIBUTES`].
+    /// One bit for each entry of [`ATTRIBUTE_CODES`].
     attributes: u8,
-    /// None, single, double, curly, dotted, dashed.
+    /// The kind of underline, from 0 to 5: none, single, double, curly, dotted or dashed.
     underline: u8,
 }
 
@@ -37,7 +43,7 @@ pub(crate) struct Style {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pen {
     pub(crate) style: Style,
-    /// `params;URI`.
+    /// The hyperlink as it appears in OSC 8: its parameters, a semicolon and the URI.
     pub(crate) link: Option<Arc<str>>,
 }
 
@@ -45,17 +51,17 @@ impl Pen {
     pub(crate) const PLAIN: Self = Self { style: Style::PLAIN, link: None };
 
     /// The pen for erased cells: this pen's background colour, and nothing else.
-    pub(crate) const fn eraser(&self) -> Self {
+    pub(crate) const fn for_erasing(&self) -> Self {
         let colours = [Colour::Default, self.style.colours[1], Colour::Default];
         Self { style: Style { colours, ..Style::PLAIN }, link: None }
     }
 
-    /// Sequences that change a terminal's pen from `before` to this one.
-    pub(crate) fn write_after(&self, before: &Self, out: &mut Vec<u8>) {
-        if self.style != before.style {
+    /// Writes the escape sequences that change a terminal's pen from `previous` to `self`.
+    pub(crate) fn write_change_from(&self, previous: &Self, out: &mut Vec<u8>) {
+        if self.style != previous.style {
             self.style.write(out);
         }
-        if self.link != before.link {
+        if self.link != previous.link {
             write!(out, "\x1b]8;{}\x1b\\", self.link.as_deref().unwrap_or(";")).ok();
         }
     }
@@ -66,34 +72,38 @@ impl Style {
 
     /// Applies an SGR sequence.
     pub(crate) fn apply(&mut self, csi: &Csi<'_>) {
-        let mut fields = csi.fields();
-        while let Some(field) = fields.next() {
-            let mut parts = field.split(|byte| *byte == b':').skip(1).map(number);
-            match number(field) {
+        let mut params = csi.raw_params();
+        while let Some(param) = params.next() {
+            // A parameter is a code, optionally followed by sub-parameters after colons, as in `4:3`.
+            let mut sub_params = param.split(|byte| *byte == b':').skip(1).map(leading_number);
+            match leading_number(param) {
                 0 => *self = Self::PLAIN,
-                4 => self.underline = byte(parts.next().unwrap_or(1).min(5)),
+                4 => self.underline = saturating_u8(sub_params.next().unwrap_or(1).min(5)),
                 21 => self.underline = 2,
                 24 => self.underline = 0,
-                code @ (30..=37 | 90..=97) => self.colours[0] = Colour::Basic(byte(code)),
-                code @ (40..=47 | 100..=107) => self.colours[1] = Colour::Basic(byte(code)),
+                code @ (30..=37 | 90..=97) => self.colours[0] = Colour::Basic(saturating_u8(code)),
+                code @ (40..=47 | 100..=107) => self.colours[1] = Colour::Basic(saturating_u8(code)),
+                // The tens digit selects the colour: 3 is the text, 4 the background and 5 the underline.
                 code @ (39 | 49 | 59) => self.colours[usize::from(code / 10 - 3)] = Colour::Default,
                 code @ (38 | 48 | 58) => {
-                    let read = match parts.clone().count() {
-                        0 => colour(fields.by_ref().map(number), false),
-                        count => colour(parts, count > 4),
+                    let parsed = match sub_params.clone().count() {
+                        // The form with semicolons, such as `38;2;r;g;b`.
+                        0 => parse_extended_colour(params.by_ref().map(leading_number), false),
+                        // The form with colons, such as `38:2:r:g:b`. A fifth sub-parameter means that a colour space is given.
+                        count => parse_extended_colour(sub_params, count > 4),
                     };
-                    let place = &mut self.colours[usize::from(code / 10 - 3)];
-                    *place = read.unwrap_or(*place);
+                    let colour = &mut self.colours[usize::from(code / 10 - 3)];
+                    *colour = parsed.unwrap_or(*colour);
                 }
-                // Rapid blink.
-                6 => self.switch(5),
-                code => self.switch(code),
+                // Rapid blink (6) is treated as ordinary blink (5).
+                6 => self.apply_attribute_code(5),
+                code => self.apply_attribute_code(code),
             }
         }
     }
 
-    fn switch(&mut self, code: u16) {
-        for (bit, (on, off)) in ATTRIBUTES.into_iter().enumerate() {
+    fn apply_attribute_code(&mut self, code: u16) {
+        for (bit, (on, off)) in ATTRIBUTE_CODES.into_iter().enumerate() {
             if code == on {
                 self.attributes |= 1 << bit;
             } else if code == off {
@@ -102,10 +112,10 @@ impl Style {
         }
     }
 
-    /// Writes sequences that set this style, whatever style was in force.
+    /// Writes the escape sequences that set this style, regardless of the terminal's current style.
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"\x1b[0");
-        for (bit, (on, _)) in ATTRIBUTES.into_iter().enumerate() {
+        for (bit, (on, _)) in ATTRIBUTE_CODES.into_iter().enumerate() {
             if self.attributes & (1 << bit) != 0 {
                 write!(out, ";{on}").ok();
             }
@@ -113,14 +123,15 @@ impl Style {
         for (colour, code) in self.colours.into_iter().zip([38, 48]) {
             match colour {
                 Colour::Default => Ok(()),
-                Colour::Basic(own) => write!(out, ";{own}"),
+                Colour::Basic(basic_code) => write!(out, ";{basic_code}"),
                 Colour::Indexed(index) => write!(out, ";{code};5;{index}"),
                 Colour::Rgb([r, g, b]) => write!(out, ";{code};2;{r};{g};{b}"),
             }
             .ok();
         }
         out.extend_from_slice(if self.underline > 0 { b";4m" } else { b"m" });
-        // Each in a separate sequence: a terminal that does not support colons drops the whole sequence.
+        // The kind and the colour of the underline need colons. A terminal that does not support colons ignores the whole
+        // sequence that contains them, so these two settings get separate sequences.
         if self.underline > 1 {
             write!(out, "\x1b[4:{}m", self.underline).ok();
         }
@@ -133,16 +144,19 @@ impl Style {
     }
 }
 
-/// Parses the parameters of an extended colour: `5, index` or `2, [colour space,] r, g, b`.
-fn colour(numbers: impl Iterator<Item = u16>, has_space: bool) -> Option<Colour> {
-    let mut numbers = numbers.map(byte);
+/// Parses the numbers that follow the SGR code 38, 48 or 58. They are `5, index` for a palette colour, or `2, r, g, b` for an
+/// RGB colour. If `has_colour_space` is true, an extra number precedes `r`, and is skipped.
+fn parse_extended_colour(numbers: impl Iterator<Item = u16>, has_colour_space: bool) -> Option<Colour> {
+    let mut numbers = numbers.map(saturating_u8);
     match numbers.next()? {
         5 => numbers.next().map(Colour::Indexed),
-        2 => Some(Colour::Rgb([numbers.nth(usize::from(has_space))?, numbers.next()?, numbers.next()?])),
+        2 => {
+            Some(Colour::Rgb([numbers.nth(usize::from(has_colour_space))?, numbers.next()?, numbers.next()?]))
+        }
         _ => None,
     }
 }
 
-fn byte(number: u16) -> u8 {
+fn saturating_u8(number: u16) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }

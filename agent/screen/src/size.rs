@@ -5,10 +5,11 @@ pub(crate) const ROWS_MAX: u16 = 500;
 /// The most columns of a screen.
 pub(crate) const COLS_MAX: u16 = 1000;
 
-/// The fewest rows and columns of a screen. A wide character needs two columns.
+/// The fewest rows, and also the fewest columns, of a screen. It is 2 because a wide character needs two columns.
 pub(crate) const SIDE_MIN: u16 = 2;
 
-/// The size of a terminal before anybody attaches. It is larger than 80x24, at which programs wrap their output badly.
+/// The size of a terminal until a user connects to it. The usual 80x24 is not used, because programs wrap their output badly at
+/// that size.
 pub const DEFAULT_SIZE: Size = Size { rows: 40, cols: 120 };
 
 /// Size of a terminal, in cells.
@@ -19,19 +20,20 @@ pub struct Size {
 }
 
 impl Size {
-    /// Clamps any size to the bounds.
+    /// Creates a size, with `rows` and `cols` clamped to the bounds above.
     #[must_use]
     pub fn clamped(rows: u32, cols: u32) -> Self {
-        let side = |value: u32, max: u16| u16::try_from(value).unwrap_or(max).clamp(SIDE_MIN, max);
-        Self { rows: side(rows, ROWS_MAX), cols: side(cols, COLS_MAX) }
+        let clamp = |value: u32, max: u16| u16::try_from(value).unwrap_or(max).clamp(SIDE_MIN, max);
+        Self { rows: clamp(rows, ROWS_MAX), cols: clamp(cols, COLS_MAX) }
     }
 
-    pub(crate) fn bounded(self) -> Self {
+    pub(crate) fn clamp_to_bounds(self) -> Self {
         Self::clamped(self.rows.into(), self.cols.into())
     }
 }
 
-/// A cell, counted from 0. Inside the crate a cursor may be one column past the last: the next character wraps.
+/// The position of a cell, counted from 0. Inside this crate, the cursor's column can be one past the last column, which means
+/// that the next character wraps to a new line.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Position {
     pub row: u16,
@@ -39,7 +41,7 @@ pub struct Position {
 }
 
 impl Position {
-    pub(crate) fn within(self, size: Size) -> Self {
+    pub(crate) fn clamp_to(self, size: Size) -> Self {
         Self { row: self.row.min(size.rows - 1), col: self.col.min(size.cols - 1) }
     }
 }

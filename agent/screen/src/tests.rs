@@ -12,7 +12,7 @@ const SIZE: Size = Size { rows: 12, cols: 40 };
 
 type Shown = (Vec<String>, Position, bool);
 
-/// Cells with their attributes, cursor, and which screen.
+/// The rows with their attributes, the cursor position, and whether the alternate screen is active.
 fn shown(screen: &Screen) -> Shown {
     let row = |row: &row::Row| {
         let (mut row, mut out) = (row.clone(), Vec::new());
@@ -57,14 +57,19 @@ fn both(bytes: &[u8], cut: usize) -> (Screen, Screen) {
     (whole, joined)
 }
 
+/// Asserts that the two screens from [`both`] end up in the same state.
 fn assert_joined(bytes: &[u8], cut: usize) {
     let (whole, joined) = both(bytes, cut);
     let found = differences(&shown(&whole), &shown(&joined));
     assert!(found.is_empty(), "cut at {cut} of {:?}: {found:#?}", String::from_utf8_lossy(bytes));
     for mode in [1, 25, 1000, 1002, 1003, 1004, 1006, 2004, 2026, AUTOWRAP] {
-        assert_eq!(whole.modes.private(mode), joined.modes.private(mode), "mode {mode}, cut at {cut}");
+        assert_eq!(
+            whole.modes.is_private_set(mode),
+            joined.modes.is_private_set(mode),
+            "mode {mode}, cut at {cut}"
+        );
     }
-    assert_eq!((whole.failures(), joined.failures()), (0, 0));
+    assert_eq!((whole.panic_count(), joined.panic_count()), (0, 0));
     assert_eq!((&whole.pen, &whole.modes.palette), (&joined.pen, &joined.modes.palette));
     assert_eq!(whole.modes.title, joined.modes.title);
     assert_eq!(whole.modes.region, joined.modes.region);
@@ -124,7 +129,7 @@ fn origin_mode_counts_rows_from_the_scroll_region() {
 }
 
 #[test]
-fn the_main_screen_is_under_the_alternate_one() {
+fn a_snapshot_of_the_alternate_screen_includes_the_main_screen() {
     let mut screen = Screen::new(SIZE);
     screen.feed(b"before\r\n$ vim\x1b[?1049h\x1b[Hfull screen");
     let mut viewer = Screen::new(SIZE);
@@ -137,7 +142,7 @@ fn the_main_screen_is_under_the_alternate_one() {
 }
 
 #[test]
-fn no_wrap_and_insert_do_what_they_say() {
+fn no_wrap_mode_overwrites_the_last_column_and_insert_mode_shifts_text() {
     let mut screen = Screen::new(Size { rows: 3, cols: 5 });
     screen.feed(b"\x1b[?7labcdefgh\x1b[?7h\r\n123\r\x1b[4hX\x1b[4l");
     assert_eq!(screen.text().rows[..2], ["abcdh".to_owned(), "X123".to_owned()]);
@@ -153,7 +158,7 @@ fn sizes_stay_within_bounds() {
         screen.resize(Size::clamped(rows, cols));
         screen.feed(b"text that wraps \x1b[999;999Hy\r\n");
     }
-    assert_eq!(screen.failures(), 0);
+    assert_eq!(screen.panic_count(), 0);
 }
 
 /// Pieces that programs really send, so that random streams reach deep states.
@@ -219,10 +224,10 @@ proptest! {
         let snapshot = screen.snapshot();
         let mut viewer = Screen::new(screen.size());
         viewer.feed(&snapshot);
-        prop_assert_eq!(screen.failures(), 0);
-        prop_assert_eq!(viewer.failures(), 0);
+        prop_assert_eq!(screen.panic_count(), 0);
+        prop_assert_eq!(viewer.panic_count(), 0);
         prop_assert_eq!(shown(&viewer), shown(&screen));
-        prop_assert!(viewer.take_replies().is_empty(), "a snapshot asks nothing");
+        prop_assert!(viewer.take_replies().is_empty(), "a snapshot contains no terminal queries");
     }
 }
 
@@ -249,7 +254,7 @@ proptest! {
     ) {
         let (mut mirror, mut terminal) = (Screen::new(SIZE), Screen::new(SIZE));
         mirror.feed(&before.concat());
-        terminal.feed(&[before.concat(), mirror.last_rows(1, "a notice"), mirror.last_rows(1, ""), after.concat()].concat());
+        terminal.feed(&[before.concat(), mirror.draw_last_rows(1, "a notice"), mirror.draw_last_rows(1, ""), after.concat()].concat());
         mirror.feed(&after.concat());
         prop_assert_eq!(shown(&terminal), shown(&mirror));
     }
@@ -279,7 +284,7 @@ fn the_scrollback_has_the_newest_lines_of_the_main_screen() {
 }
 
 #[test]
-fn what_a_program_can_make_the_screen_keep_is_bounded() {
+fn memory_for_hyperlinks_and_combining_characters_is_bounded() {
     let link = format!("\x1b]8;;http://{}\x07x\r\n", "a".repeat(4000));
     assert!((300_000..400_000).contains(&fed(3, 9, &link.repeat(500)).scrollback().len()));
     assert_eq!(fed(3, 9, &format!("e{}", "\u{301}".repeat(500))).text().rows[0].chars().count(), 9);
@@ -302,11 +307,11 @@ fn a_resize_rewraps_the_hidden_main_screen() {
 }
 
 #[test]
-fn undo_takes_back_what_was_changed_and_nothing_else() {
-    assert_eq!(fed(2, 9, "text\x1b]11;?\x07\x1b]9;done\x07").undo(), b"");
+fn undo_settings_resets_only_the_changed_settings() {
+    assert_eq!(fed(2, 9, "text\x1b]11;?\x07\x1b]9;done\x07").undo_settings(), b"");
     let changed = fed(2, 12, "\x1b]12;red\x07\x1b]4;1;blue\x07\x1b]9;4;1;50\x07\x1b[?67h\x1b[?1036l\x1b[3g");
     assert_eq!(
-        string(changed.undo()),
+        string(changed.undo_settings()),
         "\x1b[?67l\x1b[?1036h\x1b]9;4;0\x1b\\\x1b]104;1\x1b\\\x1b]112\x1b\\\x1b[3g\x1b[9G\x1bH"
     );
 }

@@ -63,7 +63,7 @@ impl Tmux {
         let replayed =
             [screen.scrollback(), scroll, screen.snapshot(), screen.snapshot(), after.into()].concat();
         let direct = self.shows([before, after].concat().as_bytes(), first);
-        assert!(direct.lines().count() > SIZE.rows.into(), "tmux says {direct:?}");
+        assert!(direct.lines().count() > SIZE.rows.into(), "tmux printed too few lines: {direct:?}");
         assert_eq!(self.shows(&replayed, first), direct, "{before:?}, then {after:?}");
     }
 }
@@ -117,9 +117,9 @@ fn operation() -> impl Strategy<Value = String> {
 #[test]
 fn a_snapshot_reproduces_random_output_in_tmux() {
     let tmux = Tmux::start();
-    // tmux prints no cells past the last written one, so each row gets a last one.
+    // tmux prints no cells past the last written one, so write to the last cell of each row.
     let edge: String = (1..=SIZE.rows).map(|row| format!("\x1b[{row};{}H|", SIZE.cols)).collect();
-    let operations = |most| proptest::collection::vec(operation(), 0..most);
+    let operations = |limit| proptest::collection::vec(operation(), 0..limit);
     let cases = std::env::var("PROPTEST_CASES").map_or(40, |cases| cases.parse().unwrap());
     let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |(before in operations(60), after in operations(5))| {

@@ -1,5 +1,6 @@
-//! Computes how long the agent waits before it dials the nodes again: capped exponential backoff with jitter, so that the hosts of a
-//! node that died do not all reconnect at once.
+//! Computes how long the host agent (the daemon on a host) waits before it tries again to connect to a node of the cluster. The
+//! waits follow a capped exponential backoff with jitter, so that when a node dies, the hosts that were connected to it do not
+//! all reconnect at once.
 
 use std::time::Duration;
 
@@ -13,25 +14,26 @@ pub(super) const STABLE_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     /// The number of waits since the last reset.
-    failures: u32,
+    wait_count: u32,
 }
 
 impl Backoff {
     pub(super) fn reset(&mut self) {
-        self.failures = 0;
+        self.wait_count = 0;
     }
 
     /// The next wait: a random time between [`WAIT_MIN`] and a ceiling that doubles with each call, up to [`WAIT_MAX`].
-    pub(super) fn next(&mut self) -> Duration {
-        let ceiling = WAIT_MIN.saturating_mul(2_u32.saturating_pow(self.failures.min(16))).min(WAIT_MAX);
-        self.failures = self.failures.saturating_add(1);
+    pub(super) fn next_wait(&mut self) -> Duration {
+        let ceiling = WAIT_MIN.saturating_mul(2_u32.saturating_pow(self.wait_count.min(16))).min(WAIT_MAX);
+        self.wait_count = self.wait_count.saturating_add(1);
         let spread = ceiling.saturating_sub(WAIT_MIN);
-        WAIT_MIN + spread.mul_f64(f64::from(random()) / f64::from(u32::MAX))
+        WAIT_MIN + spread.mul_f64(f64::from(random_u32()) / f64::from(u32::MAX))
     }
 }
 
-/// A random number, or the midpoint if the system has no randomness; jitter need not be unpredictable.
-fn random() -> u32 {
+/// Returns a random number, or the middle of the range if the system's random source fails. That fallback is safe, because jitter
+/// has no role in security.
+fn random_u32() -> u32 {
     getrandom::u32().unwrap_or(u32::MAX / 2)
 }
 
@@ -40,14 +42,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_to_the_bound_and_start_over() {
+    fn waits_stay_within_the_limits_and_a_reset_returns_to_the_shortest() {
         let mut backoff = Backoff::default();
-        assert_eq!(backoff.next(), WAIT_MIN);
+        assert_eq!(backoff.next_wait(), WAIT_MIN);
         for _ in 0..100 {
-            let wait = backoff.next();
+            let wait = backoff.next_wait();
             assert!((WAIT_MIN..=WAIT_MAX).contains(&wait), "{wait:?}");
         }
         backoff.reset();
-        assert_eq!(backoff.next(), WAIT_MIN);
+        assert_eq!(backoff.next_wait(), WAIT_MIN);
     }
 }

@@ -1,5 +1,6 @@
-//! Keeps this host's TLS credentials current. It renews the host's certificate over the existing connection to a node, for the same
-//! key, and switches to a new CA when the cluster has one.
+//! Keeps this host's TLS credentials current. The host renews its certificate over its existing connection to a node (a server of
+//! the cluster), and keeps its private key. It also switches to a new certificate authority (CA) when the cluster replaces the
+//! CA.
 
 use std::time::Duration;
 
@@ -27,14 +28,15 @@ pub(super) fn request_if_due(credentials: &Credentials) -> Option<v1::AgentMessa
             Some(v1::AgentMessage { message: Some(Message::Certificate(request)) })
         }
         Err(error) => {
-            warn!(%error, "the request for a new certificate cannot be made");
+            warn!(%error, "cannot create the request for a new certificate");
             None
         }
     }
 }
 
-/// Checks and stores the node's answer. Returns the credentials for the next connection, or `None` if the renewal failed.
-pub(super) fn accept(
+/// Checks and stores the certificate in the node's answer to a renewal request. Returns the credentials for the next connection,
+/// or `None` if the renewal failed.
+pub(super) fn accept_renewal(
     dir: &DataDir,
     current: &Credentials,
     response: &v1::CertificateResponse,
@@ -42,15 +44,15 @@ pub(super) fn accept(
     if !response.error.is_empty() {
         warn!(
             error = response.error,
-            "the cluster did not renew this host's certificate; it will be asked again"
+            "the cluster did not renew this host's certificate; the host will ask again"
         );
         return None;
     }
-    // Nodes of the first release sign with the only existing CA, and do not resend it.
+    // Nodes that run Stratavore's first release leave `ca_der` empty. They cannot replace the CA, so the issuer is unchanged.
     let issuer: &[u8] = if response.ca_der.is_empty() { current.issuer_der() } else { &response.ca_der };
-    let renewed = current.renewed(issuer, &response.certificate_der);
+    let renewed = current.with_certificate(issuer, &response.certificate_der);
     if renewed.as_ref().is_ok_and(|renewed| renewed.identity() != current.identity()) {
-        warn!("the renewed certificate names another identity; it is not used");
+        warn!("the renewed certificate is for a different identity, so it is not used");
         return None;
     }
     match renewed.and_then(|renewed| renewed.save(&dir.pki(), "host").map(|()| renewed)) {
@@ -59,28 +61,33 @@ pub(super) fn accept(
             Some(renewed)
         }
         Err(error) => {
-            warn!(%error, "the renewed certificate cannot be used; the present one stays");
+            warn!(%error, "the renewed certificate cannot be used; the host keeps its current certificate");
             None
         }
     }
 }
 
-/// Trusts the CA that a node announced when it accepted this host. Returns the changed credentials, or `None` if the CA is not new or
-/// cannot be stored. The cluster changes its CA when a node is removed (rule P18 in docs/protocol.md).
+/// Trusts the CA that a node announced when it accepted this host. Returns the changed credentials, or `None` if the CA is not
+/// new or cannot be stored. The cluster changes its CA when a node is removed, because that node still has the old CA's key (rule
+/// P18 in docs/protocol.md).
 ///
-/// Normally the host accepts nodes by a list of their keys. It relies on the CA only while it has no such list.
-pub(super) fn follow_ca(dir: &DataDir, current: &Credentials, ca_der: &[u8]) -> Option<Credentials> {
+/// The host needs the CA to verify nodes only while it has no list of the nodes' public keys. Once it has that list, it verifies
+/// nodes against the list instead.
+pub(super) fn trust_new_ca(dir: &DataDir, current: &Credentials, ca_der: &[u8]) -> Option<Credentials> {
     if ca_der.is_empty() || *ca_der == **current.ca_der() {
         return None;
     }
-    let updated = current.trusting(ca_der);
+    let updated = current.with_trusted_ca(ca_der);
     match updated.and_then(|updated| updated.save(&dir.pki(), "host").map(|()| updated)) {
         Ok(updated) => {
             info!("the cluster has a new CA, which this host trusts from now on");
             Some(updated)
         }
         Err(error) => {
-            warn!(%error, "the cluster's new CA cannot be saved; the old one is used until the next connection");
+            warn!(
+                %error,
+                "the cluster's new CA cannot be saved; the host keeps the old CA and tries again at the next connection"
+            );
             None
         }
     }

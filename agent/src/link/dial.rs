@@ -1,8 +1,10 @@
-//! Establishes a *link*, a QUIC connection from this agent to a node. That node is the agent's *gateway*. After the TLS handshake the
-//! agent sends a *hello* message, and the node accepts it with a *welcome*. Each hello has a connection number, and the cluster refuses
-//! connections older than the newest hello.
+//! Establishes a *link*, a QUIC connection from this host agent (the daemon on each host) to a node of the cluster. That node is
+//! the agent's *gateway*. After the TLS handshake the agent sends a *hello* message, and the node accepts it with a *welcome*.
+//! Each hello has a connection number, and the cluster refuses a connection whose number is lower than that of the host's newest
+//! hello.
 //!
-//! The cluster's *incarnation* is a number that each restore or forced recovery raises. A host *follows* one incarnation, and switches
+//! The cluster's *incarnation* is a number that rises when the cluster is restored from a backup, or is forced to recover from a
+//! lost quorum. Nodes of the old incarnation might still be running then. A host *follows* (obeys) one incarnation, and switches
 //! to a later one only when no node of the followed incarnation has answered for a while.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -23,33 +25,35 @@ use stratavore_proto::frame::{self, FrameError, FrameReader};
 use stratavore_proto::v1::agent_message::Message as ToNode;
 use stratavore_proto::v1::node_message::Message as FromNode;
 use stratavore_proto::{v1, window};
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::followed::{FollowedIncarnation, proves_quorum};
-use crate::membership::{Gateway, Trust};
+use crate::membership::{Gateway, TrustBundle};
 use crate::shell::Input;
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
 
-/// The time limit of a handshake; a dead UDP port would give no error before the idle timeout. It is long because a node may have to
-/// admit thousands of agents at once, and loses its work on every handshake that an agent abandons. Other nodes are tried in
-/// parallel much sooner.
+/// The time limit of a handshake. Without it, dialling a dead UDP port would fail only at the idle timeout. The limit is long
+/// because a node might have to admit thousands of agents at once, and every handshake that an agent abandons wastes work of that
+/// node. The agent does not wait this long before it dials other nodes in parallel.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The delay before the next node is dialled in parallel: many round trips, but far less than [`HANDSHAKE_TIMEOUT`].
 const HEAD_START: Duration = Duration::from_millis(400);
-/// How long to wait for the welcome. The node sends it only after a Raft commit, which may have to wait for an election.
+/// How long to wait for the welcome. The node sends it only after a Raft commit, which might have to wait for an election.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval of keep-alive packets, which only the agent sends. Three must be lost before the idle timeout ends the connection.
+/// The interval of keep-alive packets, which only the agent sends. Three must be lost before the idle timeout ends the
+/// connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
-/// The round-trip time that is assumed before the first measurement. Hosts are usually near their cluster, and a wrong guess costs one
-/// retransmission.
+/// The round-trip time that is assumed before the first measurement. Hosts are usually near their cluster, and a wrong guess
+/// costs one retransmission.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
-/// The largest packet size that MTU discovery tries (Ethernet's), and its smallest step; together they allow two probes. A search up to
-/// jumbo frames would take nine probes of up to 9 KB, from all agents of a dead node at once.
+/// The largest packet size that MTU discovery tries, which is the most that fits into an Ethernet frame. A search up to jumbo
+/// frames would take nine probes of up to 9 KB, and when a node dies, all its agents would send those probes at once.
 const MTU_MAX: u16 = 1452;
+/// The smallest step of MTU discovery. It is chosen so that the search up to [`MTU_MAX`] takes two probes.
 const MTU_STEP: u16 = 126;
 
 /// The code with which a node of a later incarnation refuses this host.
@@ -64,14 +68,15 @@ pub(super) struct Welcomed {
     pub(super) node: u64,
     pub(super) endpoint: Endpoint,
     pub(super) connection: quinn::Connection,
-    /// With `reader`, the two directions of the control stream, on which the hello and the welcome were exchanged.
+    /// `send` and `reader` are the two directions of the control stream, on which the hello and the welcome were exchanged.
     pub(super) send: SendStream,
     pub(super) reader: FrameReader<RecvStream>,
     pub(super) welcome: Box<v1::Welcome>,
     /// The connection number of the hello, which identifies the link.
-    pub(super) serial: u64,
-    /// Messages that arrived after the welcome and have not been handled.
-    pub(super) early: Vec<FromNode>,
+    pub(super) connection_number: u64,
+    /// Empty at first. During a failover, the agent tests this connection before it gives up its old link. Messages that are read
+    /// during the test are kept here, and are handled after the switch.
+    pub(super) pending_messages: Vec<FromNode>,
 }
 
 /// Why there is no link to one node.
@@ -79,11 +84,11 @@ pub(super) struct Welcomed {
 pub(super) enum DialError {
     #[error("the address cannot be resolved")]
     Resolve(#[source] std::io::Error),
-    #[error("the name has no address")]
+    #[error("the node's DNS name resolves to no address")]
     NoAddress,
     #[error("TLS cannot be set up: {0}")]
     Tls(String),
-    #[error("no UDP socket")]
+    #[error("a UDP socket cannot be opened")]
     Socket(#[source] std::io::Error),
     #[error("the address cannot be dialled")]
     Connect(#[from] quinn::ConnectError),
@@ -98,10 +103,10 @@ pub(super) enum DialError {
     #[error("the control stream failed")]
     Frame(#[from] FrameError),
     #[error("refused ({code}): {message}")]
-    ByNode { code: String, message: String },
-    #[error("not followed: {0}")]
-    NotFollowed(String),
-    #[error("ignored while nodes of the current incarnation may still be up: {0}")]
+    RefusedByNode { code: String, message: String },
+    #[error("this host rejects the node's welcome: {0}")]
+    WelcomeRejected(String),
+    #[error("this node is ignored while nodes of the followed incarnation might still be up: {0}")]
     LaterIncarnation(String),
     #[error("the agent cannot prepare its hello message yet")]
     NoHello,
@@ -109,31 +114,32 @@ pub(super) enum DialError {
 
 impl From<ConnectionError> for DialError {
     fn from(error: ConnectionError) -> Self {
-        refusal(&error).map_or_else(|| Self::Connection(error), Self::Refused)
+        tls_refusal(&error).map_or_else(|| Self::Connection(error), Self::Refused)
     }
 }
 
-/// The TLS alert with which the node closed the connection, if any. If this agent rejected the node instead, the error is a transport
-/// error and this returns `None`.
-pub(super) fn refusal(error: &ConnectionError) -> Option<Refusal> {
+/// The TLS alert with which the node closed the connection, if any. If this agent rejected the node instead, the error is a
+/// transport error and this returns `None`.
+pub(super) fn tls_refusal(error: &ConnectionError) -> Option<Refusal> {
     let ConnectionError::ConnectionClosed(close) = error else { return None };
     let code = u64::from(close.error_code);
     let alert = code.checked_sub(CRYPTO_ERROR_FIRST).and_then(|alert| u8::try_from(alert).ok());
     alert.map(Refusal::from_alert)
 }
 
-/// Dials nodes, with a copy of the credentials and settings.
+/// Dials nodes. It holds a copy of the host's credentials and settings.
 #[derive(Debug, Clone)]
 pub(super) struct Dialer {
     pub(super) credentials: Arc<Credentials>,
     /// Which node keys this host accepts, and which incarnation it follows.
-    pub(super) trust: Trust,
+    pub(super) trust: TrustBundle,
     /// Tracks how long the nodes of the followed incarnation have not answered.
     pub(super) followed: FollowedIncarnation,
     /// Whether to use UDP generic segmentation offload.
     pub(super) gso: bool,
-    /// The queue of the *shell*, the task that supervises the runners. It composes the hello and checks the welcome.
-    pub(super) inputs: mpsc::Sender<Input>,
+    /// The input queue of the *shell*, the task that supervises the runners (the commands that run on this host). The shell
+    /// composes the hello and checks the welcome.
+    pub(super) shell_inputs: mpsc::Sender<Input>,
 }
 
 /// A connection after its handshake; no hello has been sent yet.
@@ -144,39 +150,43 @@ struct Handshaken {
 }
 
 impl Dialer {
-    /// Tries the nodes in `order` until one welcomes this host; `None` when none does. Nodes of a later incarnation are tried last, and
-    /// only when the followed incarnation no longer answers (rule P1 in docs/protocol.md). `hello_sent` is set before a hello is sent:
-    /// from then on the cluster may refuse older connections (rule P14).
+    /// Tries the nodes in `order` until one welcomes this host; `None` when none does. Nodes of a later incarnation are tried
+    /// last, and only when the followed incarnation no longer answers (rule P1 in docs/protocol.md).
+    ///
+    /// `hello_sent` is set just before a hello is sent. It tells a caller that still has an older link that it cannot keep that
+    /// link, because the cluster might now refuse it (rule P14).
     ///
     /// # Errors
-    /// [`Revoked`] when some node says that this host was removed and no node welcomes it. One node's word is not enough, since it may
-    /// belong to another incarnation.
+    /// [`Revoked`] when some node says that this host was removed from the cluster, and no other node welcomes it. The other
+    /// nodes are still tried, because the node that says so might belong to another incarnation.
     pub(super) async fn dial_round(
         &self,
         order: Vec<Gateway>,
         hello_sent: &AtomicBool,
     ) -> Result<Option<Welcomed>, Revoked> {
         let mut findings = RoundFindings::default();
-        let mut found = self.try_nodes(order, self.trust.incarnation, hello_sent, &mut findings).await;
-        if found.is_none() && !findings.later.is_empty() {
+        let mut welcomed = self.try_nodes(order, self.trust.incarnation, hello_sent, &mut findings).await;
+        if welcomed.is_none() && !findings.later_nodes.is_empty() {
             if self.followed.has_timed_out() {
-                let later = std::mem::take(&mut findings.later);
-                found = self.try_nodes(later, ANY_INCARNATION, hello_sent, &mut findings).await;
+                let later_nodes = std::mem::take(&mut findings.later_nodes);
+                welcomed = self.try_nodes(later_nodes, ANY_INCARNATION, hello_sent, &mut findings).await;
             } else {
-                info!("only nodes of a later incarnation answer; waiting for those of the current one");
+                info!(
+                    "only nodes of a later incarnation answer; waiting for nodes of the followed incarnation"
+                );
             }
         }
-        if found.is_none() && findings.key_unknown {
+        if welcomed.is_none() && findings.key_unknown {
             warn!(
                 "no node that answers knows this host. If this persists, the cluster was restored from a backup that is older \
-                 than this host. Runners keep running; stop this agent, run `stratavore-agent join --again` with a new token, and \
-                 start it again"
+                 than this host. Runners keep running; stop this agent, run `stratavore-agent join --again` with a new \
+                 join token, and start it again"
             );
         }
-        if found.is_none() && findings.revoked { Err(Revoked) } else { Ok(found) }
+        if welcomed.is_none() && findings.revoked { Err(Revoked) } else { Ok(welcomed) }
     }
 
-    /// Tries each node in `order` once. `follows` is the incarnation that the hello names.
+    /// Tries each node in `order` once. The hello tells the node that this host follows the incarnation `follows`.
     async fn try_nodes(
         &self,
         mut order: Vec<Gateway>,
@@ -197,10 +207,11 @@ impl Dialer {
                 Err(DialError::Refused(Refusal::Revoked)) => findings.revoked = true,
                 Err(error) => {
                     findings.record_error(&error);
-                    warn!(node = id, address = quic, error = chain(&error), "no link");
+                    warn!(node = id, address = quic, error = format_error_chain(&error), "no link");
                     match error {
-                        DialError::LaterIncarnation(_) => findings.later.push(node),
-                        DialError::ByNode { code, .. }
+                        DialError::LaterIncarnation(_) => findings.later_nodes.push(node),
+                        // A refusal that needed a Raft quorum shows that the followed incarnation is still serving.
+                        DialError::RefusedByNode { code, .. }
                             if follows != ANY_INCARNATION && proves_quorum(&code) =>
                         {
                             self.followed.record_answer();
@@ -225,7 +236,7 @@ impl Dialer {
                     Ok(handshaken) => return Some(handshaken),
                     Err(error) => {
                         findings.record_error(&error);
-                        warn!(node = node.id, address = node.quic, error = chain(&error), "no link");
+                        warn!(node = node.id, address = node.quic, error = format_error_chain(&error), "no link");
                         match undialled.next() {
                             Some(next) => racing.push(self.handshake(next)),
                             None if racing.is_empty() => return None,
@@ -248,18 +259,18 @@ impl Dialer {
         let mut last_error = DialError::NoAddress;
         for address in tokio::net::lookup_host(&node.quic).await.map_err(DialError::Resolve)? {
             match self.handshake_address(node, address).await {
-                // Try the name's next address, which may be of the other IP version.
+                // Try the next address of the node, which might be of the other IP version.
                 Err(error @ (DialError::Timeout | DialError::Connect(_) | DialError::Socket(_))) => {
                     last_error = error
                 }
-                decided => return decided,
+                result => return result,
             }
         }
         Err(last_error)
     }
 
     async fn handshake_address(&self, node: &Gateway, address: SocketAddr) -> Result<Handshaken, DialError> {
-        let endpoint = endpoint(address, &self.credentials, self.trust.keys(), self.gso)?;
+        let endpoint = create_endpoint(address, &self.credentials, self.trust.keys(), self.gso)?;
         let connecting = endpoint.connect(address, tls::SERVER_NAME)?;
         let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(|_| DialError::Timeout)??;
         Ok(Handshaken { node: node.clone(), endpoint, connection })
@@ -275,18 +286,29 @@ impl Dialer {
         hello_sent.store(true, Ordering::Relaxed);
         // Our side of the handshake is done; the node's first reply shows whether it accepts our certificate.
         let exchanged =
-            timeout(WELCOME_TIMEOUT, exchange_hello(&connection, &self.inputs, &self.trust, follows)).await;
+            timeout(WELCOME_TIMEOUT, request_welcome(&connection, &self.shell_inputs, &self.trust, follows))
+                .await;
         match exchanged.unwrap_or(Err(DialError::NoWelcome)) {
-            Ok((send, reader, welcome, serial)) => {
+            Ok((send, reader, welcome, connection_number)) => {
                 let node = node.id;
-                Ok(Welcomed { node, endpoint, connection, send, reader, welcome, serial, early: Vec::new() })
+                Ok(Welcomed {
+                    node,
+                    endpoint,
+                    connection,
+                    send,
+                    reader,
+                    welcome,
+                    connection_number,
+                    pending_messages: Vec::new(),
+                })
             }
             Err(error) => {
-                // Report the most informative error: the node's own reply, else the reason for the close, else the stream's error.
+                // Report the most informative error: the node's own reply, else the reason for the close, else the stream's
+                // error.
                 let error = match (error, connection.close_reason()) {
                     (
                         node_reply @ (DialError::LaterIncarnation(_)
-                        | DialError::ByNode { .. }
+                        | DialError::RefusedByNode { .. }
                         | DialError::Refused(_)),
                         _,
                     ) => node_reply,
@@ -304,14 +326,14 @@ impl Dialer {
 #[derive(Debug)]
 pub(super) struct Revoked;
 
-/// In place of an incarnation number: accept any incarnation except an older one.
+/// Sent as the hello's `follows` in place of an incarnation number. It lets a node of any incarnation accept the hello.
 const ANY_INCARNATION: u64 = 0;
 
 /// What one round of dialling has learnt from the nodes that did not welcome this host.
 #[derive(Default)]
 struct RoundFindings {
     /// Nodes of a later incarnation than the one that is followed.
-    later: Vec<Gateway>,
+    later_nodes: Vec<Gateway>,
     /// Some node says that this host was removed.
     revoked: bool,
     /// Some node does not know this host's key.
@@ -328,44 +350,49 @@ impl RoundFindings {
 /// The two directions of the control stream, the welcome, and the hello's connection number.
 type HelloResult = (SendStream, FrameReader<RecvStream>, Box<v1::Welcome>, u64);
 
-async fn exchange_hello(
+/// Opens the control stream, sends the hello, and reads and checks the answer.
+async fn request_welcome(
     connection: &quinn::Connection,
     inputs: &mpsc::Sender<Input>,
-    trust: &Trust,
+    trust: &TrustBundle,
     follows: u64,
 ) -> Result<HelloResult, DialError> {
     let hello = query_shell(inputs, Input::Hello).await.ok_or(DialError::NoHello)?;
     let hello = v1::Hello { follows, ..hello };
-    let serial = hello.connection;
+    let connection_number = hello.connection;
     let (mut send, recv) = connection.open_bi().await?;
-    let _closed = send.set_priority(PRIORITY_CONTROL);
+    send.set_priority(PRIORITY_CONTROL).ok();
     frame::write(&mut send, &v1::AgentMessage { message: Some(ToNode::Hello(hello)) }).await?;
     let mut reader = FrameReader::new(recv);
     let answer = reader.next::<v1::NodeMessage>().await?.ok_or(FrameError::Truncated)?;
     match answer.message {
-        // A node of the first release does not check the incarnation.
+        // A node of a later incarnation normally refuses the hello. A node that runs Stratavore's first release ignores `follows`
+        // and sends a welcome, so the agent also compares the incarnations itself.
         Some(FromNode::Welcome(welcome)) if follows != ANY_INCARNATION && welcome.incarnation > follows => {
             Err(DialError::LaterIncarnation(format!("it is at incarnation {}", welcome.incarnation)))
         }
         Some(FromNode::Welcome(welcome)) => {
             let welcome = Box::new(welcome);
-            trust.check_incarnation(&welcome).map_err(DialError::NotFollowed)?;
+            // Restoring one backup twice creates two clusters with the same incarnation. This rejects a node of the other one.
+            trust.check_incarnation(&welcome).map_err(DialError::WelcomeRejected)?;
             let check = query_shell(inputs, |reply| Input::CheckWelcome(welcome.clone(), reply))
                 .await
                 .ok_or(DialError::NoHello)?;
-            check.map_err(DialError::NotFollowed)?;
-            Ok((send, reader, welcome, serial))
+            check.map_err(DialError::WelcomeRejected)?;
+            Ok((send, reader, welcome, connection_number))
         }
         Some(FromNode::Refused(refused)) if refused.code == CODE_LATER_INCARNATION => {
             Err(DialError::LaterIncarnation(refused.message))
         }
         Some(FromNode::Refused(refused)) => {
-            let error = DialError::ByNode { code: refused.code.clone(), message: refused.message.clone() };
-            let _ended = inputs.send(Input::Message(serial, FromNode::Refused(refused))).await;
+            let error =
+                DialError::RefusedByNode { code: refused.code.clone(), message: refused.message.clone() };
+            // The shell must see the refusal too. It might have to kill runners, or to use a higher connection number.
+            inputs.send(Input::Message(connection_number, FromNode::Refused(refused))).await.ok();
             Err(error)
         }
         Some(FromNode::Removed(_)) => Err(DialError::Refused(Refusal::Revoked)),
-        _ => Err(DialError::ByNode {
+        _ => Err(DialError::RefusedByNode {
             code: "protocol".into(),
             message: "the first answer is not a welcome message".into(),
         }),
@@ -383,7 +410,7 @@ pub(super) async fn query_shell<T>(
 }
 
 /// Creates the QUIC endpoint. Each connection gets a new socket, so that a change of the host's own addresses takes effect.
-fn endpoint(
+fn create_endpoint(
     remote: SocketAddr,
     credentials: &Credentials,
     trusted: Option<Vec<SpkiHash>>,
@@ -393,7 +420,7 @@ fn endpoint(
     let config = tls::quic_client(credentials, trusted).map_err(|error| tls_error(&error))?;
     let crypto = QuicClientConfig::try_from(config).map_err(|error| tls_error(&error))?;
     let mut client = ClientConfig::new(Arc::new(crypto));
-    client.transport_config(Arc::new(transport(gso)));
+    client.transport_config(Arc::new(transport_config(gso)));
     let local: SocketAddr = match remote {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -403,7 +430,7 @@ fn endpoint(
     Ok(endpoint)
 }
 
-fn transport(gso: bool) -> TransportConfig {
+fn transport_config(gso: bool) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(MTU_MAX).minimum_change(MTU_STEP);
     let mut transport = TransportConfig::default();
@@ -413,12 +440,13 @@ fn transport(gso: bool) -> TransportConfig {
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(mtu))
         .enable_segmentation_offload(gso)
-        // The limit has a margin, because quinn returns the credit for closed streams to the peer only in batches of an eighth.
+        // The node opens streams for terminals and requests, and the agent serves `STREAMS_MAX` of them at once. The limit is a
+        // quarter higher, because quinn frees the slots of closed streams only in batches, each an eighth of the limit.
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX as u32 * 5 / 4))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(window::STREAM_BYTES))
-        .receive_window(VarInt::from_u32(window::of_connection(window::AGENT_STREAMS_MAX)))
-        .send_window(window::of_connection(window::AGENT_STREAMS_MAX).into())
+        .receive_window(VarInt::from_u32(window::connection_bytes(window::AGENT_STREAMS_MAX)))
+        .send_window(window::connection_bytes(window::AGENT_STREAMS_MAX).into())
         .datagram_receive_buffer_size(None);
     transport
 }

@@ -1,55 +1,58 @@
-//! Decides when a host may switch to a later incarnation of its cluster. The cluster's *incarnation* is a number that each restore or
-//! forced recovery raises.
+//! Decides when a host is allowed to switch to a later incarnation of its cluster. The cluster's *incarnation* is a number
+//! that each restore or forced recovery raises.
 //!
-//! A host *follows* one incarnation, and stays with it for as long as its nodes answer (rule P1 in docs/protocol.md). A later
-//! incarnation is no reason to switch: it may have been created from a backup, or from a node that was cut off, while a quorum of the
-//! old nodes is still serving.
+//! A host *follows* one incarnation, and stays with it for as long as any node of that incarnation answers (rule P1 in
+//! docs/protocol.md). The mere existence of a later incarnation is no reason to switch. The later one could have been created
+//! from a backup, or from a node that was cut off, while a quorum of the old nodes is still serving.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long all nodes of the followed incarnation must be unresponsive before the host may switch: enough for several elections.
+/// How long all nodes of the followed incarnation must be silent before the host is allowed to switch. This is enough time for
+/// several leader elections.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a refusal with this code shows that the cluster is serving. It does if the refusal takes a quorum to decide.
+/// Whether a node's refusal of a host with this error code proves that the node's incarnation still has a quorum. A node needs a
+/// quorum to decide on any of the listed refusals. Only these refusals count as an answer, and so keep the host from switching.
 #[must_use]
 pub fn proves_quorum(code: &str) -> bool {
     ["fenced", "stale_connection", "duplicate_host", "too_many"].contains(&code)
 }
 
-/// Whether another incarnation may be followed when no node of the current one has answered for the time `silent`.
+/// Whether the host is allowed to switch after all nodes of the followed incarnation have been silent for `silence_duration`.
 #[must_use]
-pub const fn may_switch_incarnation(silent: Duration) -> bool {
-    silent.as_nanos() >= TIMEOUT.as_nanos()
+pub const fn may_switch_incarnation(silence_duration: Duration) -> bool {
+    silence_duration.as_nanos() >= TIMEOUT.as_nanos()
 }
 
-/// Tracks when a node of the followed incarnation last answered this host's lease renewal (its heartbeat) or connection request. A
-/// refusal counts as an answer too. Clones share the value.
+/// Tracks when a node of the followed incarnation last answered this host's lease renewal (its heartbeat) or connection request.
+/// A refusal counts as an answer if it [`proves_quorum`]. Clones share the value.
 #[derive(Debug, Clone)]
 pub(super) struct FollowedIncarnation {
-    /// When the timeout starts. After an idle grant this is in the future.
+    /// The time from which [`TIMEOUT`] is counted. It is in the future while the host pauses its renewals.
     timeout_start: Arc<Mutex<Instant>>,
 }
 
 impl FollowedIncarnation {
-    /// Starts the timeout now, so that a newly started agent also waits for the nodes of its incarnation.
+    /// Starts the timeout now, so that a host agent (the daemon on the host) does not switch as soon as it has started.
     pub(super) fn new() -> Self {
         Self { timeout_start: Arc::new(Mutex::new(Instant::now())) }
     }
 
+    /// Records an ordinary answer, which restarts the timeout at once.
     pub(super) fn record_answer(&self) {
         self.record_idle_grant(Duration::ZERO);
     }
 
-    /// Records an idle grant: an answer that lets this host pause its renewals. The timeout starts after the pause, since the host sends
-    /// nothing until then.
+    /// Records an *idle grant*: an answer that allows an idle host to pause its renewals. The timeout starts after `pause`,
+    /// because the host sends nothing until then and so expects no answer.
     pub(super) fn record_idle_grant(&self, pause: Duration) {
         *self.timeout_start.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + pause;
     }
 
-    /// Whether another incarnation may be followed.
+    /// Whether the nodes have been silent for so long that the host is allowed to switch.
     pub(super) fn has_timed_out(&self) -> bool {
         self.has_timed_out_at(Instant::now())
     }
@@ -67,8 +70,8 @@ mod tests {
     #[test]
     fn p1_a_refusal_by_the_followed_cluster_counts_as_an_answer() {
         assert!(proves_quorum("duplicate_host") && proves_quorum("stale_connection"));
-        assert!(!proves_quorum("unavailable"), "a node without a leader decides nothing");
-        assert!(!proves_quorum("later_incarnation"), "that node is not of the followed incarnation");
+        assert!(!proves_quorum("unavailable"), "a node sends this code even without a quorum");
+        assert!(!proves_quorum("later_incarnation"), "this code comes from a node of another incarnation");
     }
 
     #[test]
@@ -77,8 +80,14 @@ mod tests {
         let later = Instant::now() + TIMEOUT;
         assert!(!followed.has_timed_out() && followed.has_timed_out_at(later));
         followed.record_answer();
-        assert!(!followed.has_timed_out_at(later - Duration::from_millis(1)), "since the last answer");
+        assert!(
+            !followed.has_timed_out_at(later - Duration::from_millis(1)),
+            "an answer restarts the timeout"
+        );
         followed.record_idle_grant(TIMEOUT);
-        assert!(!followed.has_timed_out_at(later + TIMEOUT / 2), "an idle host has not asked meanwhile");
+        assert!(
+            !followed.has_timed_out_at(later + TIMEOUT / 2),
+            "the pause does not count towards the timeout"
+        );
     }
 }

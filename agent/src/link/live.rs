@@ -1,6 +1,8 @@
-//! An established *link*: the QUIC connection from this agent to a node, its *gateway*. One task reads the control stream, one writes
-//! it, and one accepts the streams that the gateway opens. Most incoming messages go to the *shell*, the task that supervises the
-//! runners.
+//! An established *link*: the QUIC connection from this host agent to a node of the cluster. That node is called the *gateway*.
+//!
+//! The control stream carries the messages between the two. One task reads that stream, one writes it, and one accepts the
+//! additional streams that the gateway opens. Most incoming messages go to the *shell*, the agent's task that supervises the
+//! *runners* (the commands that the cluster runs on this host).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,24 +16,24 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::dial::{Welcomed, refusal};
-use super::liveness::{LivenessProbe, Written};
+use super::dial::{Welcomed, tls_refusal};
+use super::liveness::{LivenessProbe, WriteCounters};
 use crate::sessions::Sessions;
 use crate::shell::Input;
 use crate::streams;
 use stratavore_certs::tls::Refusal;
 
-/// The most frames queued for writing. The shell builds a report only when the queue has capacity, so a longer queue would only make
-/// reports stale.
+/// The capacity of the queue of outgoing messages. The shell builds a report about the runners only when the queue has room, so a
+/// longer queue would only make the reports stale.
 const OUTBOX_MAX: usize = 8;
 
-/// The most certificate responses queued; the agent sends one request at a time.
+/// The capacity of the queue of certificate responses. The agent requests only one certificate at a time.
 const CERTIFICATES_MAX: usize = 1;
 
-/// The most queued updates of the list of trusted nodes; they are rare.
+/// The capacity of the queue of updates to the list of trusted nodes. Such updates are rare.
 const TRUST_UPDATES_MAX: usize = 4;
 
-/// How long process exit waits for the connection to close.
+/// How long the agent waits for the connection to close before it exits.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The QUIC application error codes with which the agent closes a connection.
@@ -40,8 +42,8 @@ const CLOSE_BAD_FRAME: u32 = 1;
 
 /// Why a link ended.
 #[derive(Debug)]
-pub(super) enum End {
-    /// The node says that this host's key was removed (rule P18 in docs/protocol.md).
+pub(super) enum LinkEnd {
+    /// The node says that this host's public key was removed from the cluster (rule P18 in docs/protocol.md).
     Revoked,
     Broken(String),
 }
@@ -50,7 +52,7 @@ pub(super) enum End {
 #[derive(Debug)]
 pub(super) struct LiveLink {
     /// The serial number of the connection, by which the shell tells links apart.
-    pub(super) id: u64,
+    pub(super) serial: u64,
     /// The id of the gateway.
     pub(super) node: u64,
     /// When the link was established.
@@ -59,44 +61,62 @@ pub(super) struct LiveLink {
     pub(super) certificates: mpsc::Receiver<v1::CertificateResponse>,
     /// Updates of the list of trusted nodes.
     pub(super) trust: mpsc::Receiver<v1::TrustUpdate>,
-    /// Updated whenever the node answers a lease renewal. The value is how long a host without runners may pause its renewals, in ms.
-    pub(super) granted: watch::Receiver<u32>,
-    /// What has been written to the node, for the [`LivenessProbe`].
-    written: watch::Receiver<Written>,
+    /// How long a host without runners may wait before it renews its lease. (A host renews its lease to show that it is alive.)
+    /// The value is updated by every *grant*, which is the answer to a renewal.
+    pub(super) idle_renew_ms: watch::Receiver<u32>,
+    /// The progress of the writing task, which the [`LivenessProbe`] reads.
+    written: watch::Receiver<WriteCounters>,
     connection: quinn::Connection,
     endpoint: Endpoint,
     _tasks: JoinSet<()>,
 }
 
 impl LiveLink {
-    /// Tells the shell that the link is up, and only then starts the tasks, so that the shell gets no message of an unknown link.
+    /// Tells the shell that the link is up, and only then starts the tasks, so that the shell never gets a message from an
+    /// unknown link. `welcomed` is a connection that the gateway has accepted with a `welcome` message. `inputs` is the shell's
+    /// queue. `sessions` manages this host's coding-agent sessions, and makes its calls to the cluster over this link.
     pub(super) async fn start(
         welcomed: Welcomed,
         inputs: mpsc::Sender<Input>,
         sessions: Arc<Sessions>,
     ) -> Self {
-        let Welcomed { node, endpoint, connection, send, reader, welcome, serial, early } = welcomed;
+        let Welcomed {
+            node,
+            endpoint,
+            connection,
+            send,
+            reader,
+            welcome,
+            connection_number: serial,
+            pending_messages,
+        } = welcomed;
         let (outbox, outgoing) = mpsc::channel(OUTBOX_MAX);
-        let (certificate, certificates) = mpsc::channel(CERTIFICATES_MAX);
-        let (trust_updates, trust) = mpsc::channel(TRUST_UPDATES_MAX);
-        let (grants, granted) = watch::channel(0);
-        let (writes, written) = watch::channel(Written::default());
+        let (certificate_sender, certificates) = mpsc::channel(CERTIFICATES_MAX);
+        let (trust_sender, trust) = mpsc::channel(TRUST_UPDATES_MAX);
+        let (idle_renew_sender, idle_renew_ms) = watch::channel(0);
+        let (written_sender, written) = watch::channel(WriteCounters::default());
         let _shell_ended = inputs.send(Input::LinkUp { serial, welcome, sender: outbox.clone() }).await;
         let mut tasks = JoinSet::new();
-        tasks.spawn(write(send, outgoing, connection.clone(), writes));
-        let sinks =
-            Sinks { serial, inputs, certificate, trust_updates, grants, connection: connection.clone() };
-        tasks.spawn(sinks.read(reader, early));
+        tasks.spawn(write_messages(send, outgoing, connection.clone(), written_sender));
+        let sinks = Sinks {
+            serial,
+            inputs,
+            certificate_sender,
+            trust_sender,
+            idle_renew_sender,
+            connection: connection.clone(),
+        };
+        tasks.spawn(sinks.read_messages(reader, pending_messages));
         sessions.set_connection(connection.clone());
         tasks.spawn(streams::accept(connection.clone(), sessions));
         Self {
-            id: serial,
+            serial,
             node,
             since: Instant::now(),
             outbox,
             certificates,
             trust,
-            granted,
+            idle_renew_ms,
             written,
             connection,
             endpoint,
@@ -105,14 +125,14 @@ impl LiveLink {
     }
 
     /// Waits for the connection's end. Cancel-safe.
-    pub(super) fn ended(&self) -> impl Future<Output = End> + use<> {
+    pub(super) fn ended(&self) -> impl Future<Output = LinkEnd> + use<> {
         let connection = self.connection.clone();
         async move {
             let error = connection.closed().await;
-            match refusal(&error) {
-                Some(Refusal::Revoked) => End::Revoked,
-                Some(other) => End::Broken(other.to_string()),
-                None => End::Broken(reason(&error)),
+            match tls_refusal(&error) {
+                Some(Refusal::Revoked) => LinkEnd::Revoked,
+                Some(other) => LinkEnd::Broken(other.to_string()),
+                None => LinkEnd::Broken(describe_close(&error)),
             }
         }
     }
@@ -120,11 +140,11 @@ impl LiveLink {
 
 impl LiveLink {
     /// The probe that distinguishes a running node from a dead one.
-    pub(super) fn liveness(&self) -> LivenessProbe {
+    pub(super) fn liveness_probe(&self) -> LivenessProbe {
         LivenessProbe::new(self.connection.clone(), self.written.clone())
     }
 
-    /// Sends the close notice and waits briefly for it to go out, so that the gateway knows immediately.
+    /// Closes the connection, and waits briefly for QUIC's close frame to be sent, so that the gateway notices at once.
     pub(super) async fn close(self) {
         let endpoint = self.endpoint.clone();
         drop(self);
@@ -138,7 +158,7 @@ impl Drop for LiveLink {
     }
 }
 
-fn reason(error: &ConnectionError) -> String {
+fn describe_close(error: &ConnectionError) -> String {
     match error {
         ConnectionError::ApplicationClosed(close) if !close.reason.is_empty() => {
             format!("closed by the node: {}", String::from_utf8_lossy(&close.reason))
@@ -148,14 +168,15 @@ fn reason(error: &ConnectionError) -> String {
     }
 }
 
-/// Writes the queued messages to the control stream, and publishes its progress in `writes`.
-async fn write(
+/// Writes the queued messages to the control stream, and publishes its progress through `written_sender`.
+async fn write_messages(
     mut send: SendStream,
     mut outgoing: mpsc::Receiver<v1::AgentMessage>,
     connection: quinn::Connection,
-    writes: watch::Sender<Written>,
+    written_sender: watch::Sender<WriteCounters>,
 ) {
     while let Some(message) = outgoing.recv().await {
+        // The liveness probe takes any datagram that arrives after this point as a sign that the gateway is alive.
         let received = connection.stats().udp_rx.datagrams;
         if let Err(error) = frame::write(&mut send, &message).await {
             if connection.close_reason().is_none() {
@@ -164,27 +185,30 @@ async fn write(
             }
             return;
         }
-        writes.send_modify(|written| *written = Written { frames: written.frames + 1, received });
+        written_sender.send_modify(|written| {
+            *written = WriteCounters { frames: written.frames + 1, datagrams_before_write: received }
+        });
     }
 }
 
 /// Where the messages of one link go.
 struct Sinks {
-    /// The link's id.
+    /// The serial number of the link's connection.
     serial: u64,
     /// The shell's queue.
     inputs: mpsc::Sender<Input>,
-    certificate: mpsc::Sender<v1::CertificateResponse>,
-    trust_updates: mpsc::Sender<v1::TrustUpdate>,
-    /// Feeds [`LiveLink::granted`].
-    grants: watch::Sender<u32>,
+    certificate_sender: mpsc::Sender<v1::CertificateResponse>,
+    trust_sender: mpsc::Sender<v1::TrustUpdate>,
+    /// Feeds [`LiveLink::idle_renew_ms`].
+    idle_renew_sender: watch::Sender<u32>,
     connection: quinn::Connection,
 }
 
 impl Sinks {
-    /// Dispatches the `early` messages, which arrived while the link was being tested, then reads until the link ends.
-    async fn read(self, mut reader: FrameReader<RecvStream>, early: Vec<FromNode>) {
-        for message in early {
+    /// Dispatches `pending_messages`, which were read from the connection before [`LiveLink::start`] was called. Then reads and
+    /// dispatches messages until the link ends.
+    async fn read_messages(self, mut reader: FrameReader<RecvStream>, pending_messages: Vec<FromNode>) {
+        for message in pending_messages {
             if !self.dispatch(message).await {
                 return;
             }
@@ -222,11 +246,11 @@ impl Sinks {
         match message {
             FromNode::Certificate(response) => {
                 // This fails if the queue is full, that is, for a response that nobody has asked for.
-                let _unasked = self.certificate.try_send(response);
+                let _unasked = self.certificate_sender.try_send(response);
                 true
             }
-            FromNode::Trust(update) => self.trust_updates.send(update).await.is_ok(),
-            // A refusal ends this link; the agent must connect again.
+            FromNode::Trust(update) => self.trust_sender.send(update).await.is_ok(),
+            // The node no longer accepts this link, so the agent must connect again.
             message @ FromNode::Refused(_) => {
                 let _shell_ended = self.inputs.send(Input::Message(self.serial, message)).await;
                 self.connection.close(VarInt::from_u32(CLOSE_BYE), b"refused");
@@ -234,7 +258,7 @@ impl Sinks {
             }
             message => {
                 if let FromNode::Grant(grant) = &message {
-                    self.grants.send_replace(grant.idle_renew_ms);
+                    self.idle_renew_sender.send_replace(grant.idle_renew_ms);
                 }
                 self.inputs.send(Input::Message(self.serial, message)).await.is_ok()
             }

@@ -1,9 +1,13 @@
-//! Keeps the *link*, the agent's one connection to a node of the cluster: dials, reconnects, fails over to another node, and renews the
-//! host's certificate. Runners keep running while the link is down.
+//! Maintains the *link*, the host agent's one connection to a node of the cluster. This module dials, reconnects, fails over to
+//! another node, and renews the host's certificate. *Runners*, the commands that the cluster runs on this host, keep running
+//! while the link is down.
 //!
-//! The agent opens each connection with a *hello* message, and the node accepts it with a *welcome*. The agent renews the host's lease
-//! periodically, and the leader answers each renewal with a *grant*. The cluster's *incarnation* is a number that each restore or
-//! forced recovery raises. A host *follows* one incarnation for as long as its nodes answer.
+//! - The agent opens each connection with a *hello* message, and the node accepts it with a *welcome*.
+//! - The host's *lease* is the time for which the cluster counts it as present. The agent renews the lease periodically, and the
+//!   leader answers each renewal with a *grant*.
+//! - A *failover* is a search for another link while the current one stays up.
+//! - Restoring the cluster from a backup, or forcing it to recover from a lost quorum, creates a new *incarnation* of the
+//!   cluster. A host *follows* (obeys) one incarnation for as long as the nodes of that incarnation answer.
 
 mod backoff;
 mod certificate;
@@ -20,13 +24,13 @@ use std::time::Duration;
 
 use stratavore_certs::Credentials;
 use stratavore_proto::v1;
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::data_dir::DataDir;
-use crate::membership::Trust;
+use crate::membership::TrustBundle;
 use crate::sessions::Sessions;
 use crate::shell::Input;
 use crate::supervisor::{FailoverCause, FailoverRequest};
@@ -34,16 +38,16 @@ use backoff::{Backoff, STABLE_AFTER};
 use dial::{Dialer, Revoked, Welcomed};
 use failover::Failover;
 use followed::FollowedIncarnation;
-use live::{End, LiveLink};
+use live::{LinkEnd, LiveLink};
 use liveness::LivenessProbe;
 
-/// How long to wait for a failover that was in progress when the link ended, before all nodes are dialled again. The failover may be
-/// skipping the previous node, which may be the only one that works.
+/// If the link ends during a failover, the agent waits this long for the failover and then dials all nodes. The wait is limited
+/// because a failover can exclude the node of the old link, and that node might be the only one that works.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The longest time between two attempts of a disconnected agent to reach a node: the longest backoff plus one failed handshake. A
-/// restored cluster waits longer than this for hosts that it does not know before it starts pending runners (rule P30 in
-/// docs/protocol.md).
+/// The longest time between two attempts of a disconnected agent to reach a node: the longest backoff plus one failed handshake.
+/// After a restore, the cluster waits longer than this before it starts queued runners, so that hosts that are missing from the
+/// backup have time to connect (rule P30 in docs/protocol.md).
 pub const REDIAL_INTERVAL_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial::HANDSHAKE_TIMEOUT);
 
 /// The arguments of [`Link::new`].
@@ -51,14 +55,15 @@ pub const REDIAL_INTERVAL_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial:
 pub(crate) struct LinkParts {
     pub(crate) dir: DataDir,
     pub(crate) credentials: Arc<Credentials>,
-    /// The known nodes and their keys.
-    pub(crate) trust: Trust,
+    /// The *trust bundle*: the known nodes and their public keys.
+    pub(crate) trust: TrustBundle,
     /// Whether to use UDP generic segmentation offload.
     pub(crate) gso: bool,
-    /// The queue of the agent's main loop, which learns from it what happens on the link.
+    /// Sends the events of the link to the agent's main loop.
     pub(crate) inputs: mpsc::Sender<Input>,
+    /// The coding-agent sessions on this host. They use the link for their own requests to the cluster.
     pub(crate) sessions: Arc<Sessions>,
-    /// Requests to find another link while the current one stays up.
+    /// The main loop's requests for a failover.
     pub(crate) failover_requests: mpsc::Receiver<FailoverRequest>,
 }
 
@@ -71,25 +76,26 @@ pub(crate) struct Link {
     /// The failover to another node, if one is in progress.
     failover: Option<Failover>,
     /// The id of the node whose link was lost last. It is dialled after the others.
-    avoid: Option<u64>,
+    last_lost_node: Option<u64>,
+    /// Tracks when a node of the followed incarnation last answered.
     followed: FollowedIncarnation,
 }
 
 /// An event on an established link.
 enum LinkUpdate {
-    Ended(End),
-    /// A failover is wanted.
-    Move(FailoverRequest),
+    Ended(LinkEnd),
+    FailoverRequested(FailoverRequest),
     /// The failover has finished: with a new connection, with the answer that this host was removed, or with nothing.
-    Found(Option<Result<Box<Welcomed>, Revoked>>),
-    /// A grant arrived. It allows a host without runners to pause its renewals for this long.
+    FailoverFinished(Option<Result<Box<Welcomed>, Revoked>>),
+    /// A grant has arrived. The duration says how long the host is allowed to pause its lease renewals. It is normally zero. Only
+    /// an idle host, which has no runners, is allowed a pause.
     Granted(Duration),
     /// It is time to check whether the certificate needs renewal.
-    CertificateDue,
+    CertificateCheckDue,
     /// The node has answered a request for a new certificate.
-    Certificate(v1::CertificateResponse),
+    CertificateAnswered(v1::CertificateResponse),
     /// The list of nodes or of their keys has changed.
-    Trust(v1::TrustUpdate),
+    TrustChanged(v1::TrustUpdate),
 }
 
 impl Link {
@@ -99,7 +105,7 @@ impl Link {
             backoff: Backoff::default(),
             current: None,
             failover: None,
-            avoid: None,
+            last_lost_node: None,
             followed: FollowedIncarnation::new(),
         }
     }
@@ -117,38 +123,42 @@ impl Link {
 
     async fn stay_connected(&mut self) {
         loop {
-            let step = if self.current.is_some() { self.serve_link().await } else { self.establish().await };
-            if matches!(step, Err(Revoked)) {
+            let result =
+                if self.current.is_some() { self.serve_link().await } else { self.establish().await };
+            if matches!(result, Err(Revoked)) {
                 error!("this host's key was removed from the cluster; every runner is stopped");
-                let _ended = self.parts.inputs.send(Input::Revoked).await;
+                self.parts.inputs.send(Input::Revoked).await.ok();
                 return;
             }
         }
     }
 
-    /// Makes one attempt to connect: waits for the failover in progress if there is one, and otherwise dials all nodes and backs off if
-    /// none accepts.
+    /// Makes one attempt to connect: waits for the failover in progress if there is one, and otherwise dials all nodes and backs
+    /// off if none accepts.
     async fn establish(&mut self) -> Result<(), Revoked> {
-        let found = match &mut self.failover {
+        let new_connection = match &mut self.failover {
             Some(failover) => {
-                let found = tokio::time::timeout(FAILOVER_TIMEOUT, failover.found()).await;
-                // A `Revoked` result is ignored here: only dialling all nodes can show that this host was removed.
-                found.ok().flatten().and_then(Result::ok)
+                let outcome = tokio::time::timeout(FAILOVER_TIMEOUT, failover.wait_for_link()).await;
+                // `Revoked` is treated as no connection here. The failover might have skipped the node of the old link, and that
+                // node might still accept this host. The next attempt dials all nodes, and settles whether the host was removed.
+                outcome.ok().flatten().and_then(Result::ok)
             }
             None => {
                 if self.parts.trust.nodes.is_empty() {
-                    error!("no known node serves agents; join again with a new token and another --data-dir");
+                    error!(
+                        "no known node accepts host agents; join again with a new token and another --data-dir"
+                    );
                 }
-                let order = choose::order(&self.parts.trust.nodes, self.avoid);
+                let order = choose::connection_order(&self.parts.trust.nodes, self.last_lost_node);
                 // Only a failover needs to know whether a hello was sent, so nothing reads this flag.
                 self.dialer().dial_round(order, &AtomicBool::new(false)).await?.map(Box::new)
             }
         };
         let had_failover = self.failover.take().is_some();
-        match found {
+        match new_connection {
             Some(welcomed) => self.switch_to(*welcomed).await,
             None if had_failover => {}
-            None => tokio::time::sleep(self.backoff.next()).await,
+            None => tokio::time::sleep(self.backoff.next_wait()).await,
         }
         Ok(())
     }
@@ -160,55 +170,58 @@ impl Link {
             trust: trust.clone(),
             followed: self.followed.clone(),
             gso: *gso,
-            inputs: inputs.clone(),
+            shell_inputs: inputs.clone(),
         }
     }
 
     /// Handles the events of the current link until it ends or is replaced.
     async fn serve_link(&mut self) -> Result<(), Revoked> {
         let mut certificate_timer = tokio::time::interval(certificate::CHECK_PERIOD);
-        let Some(mut liveness) = self.current.as_ref().map(LiveLink::liveness) else { return Ok(()) };
+        let Some(mut liveness) = self.current.as_ref().map(LiveLink::liveness_probe) else { return Ok(()) };
         loop {
             match self.next_update(&mut liveness, &mut certificate_timer).await {
                 LinkUpdate::Ended(end) => return self.on_end(end).await,
-                LinkUpdate::Move(requested) => self.start_failover(&requested),
+                LinkUpdate::FailoverRequested(request) => self.start_failover(&request),
                 LinkUpdate::Granted(pause) => {
+                    // No answers are expected during the pause, so the followed incarnation cannot count as silent until it ends.
                     self.followed.record_idle_grant(pause);
-                    self.parts.sessions.set_idle(!pause.is_zero());
+                    // An idle host also asks the cluster less often which sessions were deleted.
+                    self.parts.sessions.set_reduce_traffic(!pause.is_zero());
                     if self.failover.as_ref().is_some_and(Failover::is_obsolete) {
-                        info!("the present node answers again; the link stays");
+                        info!("the current node answers again; the failover is cancelled");
                         self.failover = None;
                     }
                 }
-                LinkUpdate::Found(found) => {
+                LinkUpdate::FailoverFinished(outcome) => {
                     self.failover = None;
-                    match found {
+                    match outcome {
                         Some(Ok(welcomed)) => {
                             self.switch_to(*welcomed).await;
                             return Ok(());
                         }
-                        // If this host had been removed, the current node would have closed the link. So the other node is of another
-                        // incarnation, which has no authority over this host while the followed one still answers (rule P1).
+                        // If the followed incarnation had removed this host, the current node would have closed the link. The
+                        // node that reports the removal must therefore belong to another incarnation, which has no authority
+                        // over this host while the followed one still answers (rule P1).
                         Some(Err(Revoked)) if !self.followed.has_timed_out() => {
                             warn!(
-                                "another node says that this host was removed; the present one still answers it"
+                                "another node says that this host was removed; ignored, since the current node still answers"
                             );
                         }
                         Some(Err(revoked)) => return Err(revoked),
                         None => {}
                     }
                 }
-                LinkUpdate::CertificateDue => {
+                LinkUpdate::CertificateCheckDue => {
                     if let Some((link, request)) =
                         self.current.as_ref().zip(certificate::request_if_due(&self.parts.credentials))
                     {
                         // If the queue is full, the next check asks again.
-                        let _full = link.outbox.try_send(request);
+                        link.outbox.try_send(request).ok();
                     }
                 }
-                LinkUpdate::Certificate(response) => self.on_certificate(&response),
-                LinkUpdate::Trust(update) => {
-                    self.store_trust(self.parts.trust.updated(&update.nodes, &update.trusted));
+                LinkUpdate::CertificateAnswered(response) => self.on_certificate(&response),
+                LinkUpdate::TrustChanged(update) => {
+                    self.store_trust(self.parts.trust.with_nodes_and_keys(&update.nodes, &update.trusted));
                 }
             }
         }
@@ -221,75 +234,85 @@ impl Link {
     ) -> LinkUpdate {
         let Self { current, failover, parts, .. } = self;
         let Some(link) = current else { return std::future::pending().await };
-        let found = async {
+        let failover_finished = async {
             match failover {
-                Some(failover) => failover.found().await,
+                Some(failover) => failover.wait_for_link().await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             end = link.ended() => LinkUpdate::Ended(end),
-            Some(requested) = parts.failover_requests.recv() => LinkUpdate::Move(requested),
-            () = liveness.unresponsive() => {
-                LinkUpdate::Move(FailoverRequest { reason: "the node does not respond".into(), kind: FailoverCause::Unresponsive })
+            Some(request) = parts.failover_requests.recv() => LinkUpdate::FailoverRequested(request),
+            () = liveness.wait_until_unresponsive() => {
+                let reason = "the node does not respond".into();
+                LinkUpdate::FailoverRequested(FailoverRequest { reason, cause: FailoverCause::Unresponsive })
             }
-            found = found => LinkUpdate::Found(found),
-            Ok(()) = link.granted.changed() => LinkUpdate::Granted(Duration::from_millis((*link.granted.borrow()).into())),
-            _ = certificate_timer.tick() => LinkUpdate::CertificateDue,
-            Some(response) = link.certificates.recv() => LinkUpdate::Certificate(response),
-            Some(update) = link.trust.recv() => LinkUpdate::Trust(update),
+            outcome = failover_finished => LinkUpdate::FailoverFinished(outcome),
+            Ok(()) = link.idle_renew_ms.changed() => LinkUpdate::Granted(Duration::from_millis((*link.idle_renew_ms.borrow()).into())),
+            _ = certificate_timer.tick() => LinkUpdate::CertificateCheckDue,
+            Some(response) = link.certificates.recv() => LinkUpdate::CertificateAnswered(response),
+            Some(update) = link.trust.recv() => LinkUpdate::TrustChanged(update),
         }
     }
 
     /// Starts a failover. The current link stays up until another node has answered (rule P17).
-    fn start_failover(&mut self, requested: &FailoverRequest) {
+    fn start_failover(&mut self, request: &FailoverRequest) {
         let Some(current_node) = self.current.as_ref().map(|link| link.node) else { return };
-        // A failover in progress continues, unless it skips the current node and the link has now become unresponsive: then a new
-        // connection to that same node may help.
-        if self.failover.as_ref().is_some_and(|failover| !failover.is_superseded_by(requested.kind)) {
+        // A failover in progress normally continues. It is replaced only if the new cause is `Unresponsive` and its own is not.
+        // The reason is that only an `Unresponsive` failover also redials the current node, which might have been restarted.
+        if self.failover.as_ref().is_some_and(|failover| !failover.is_superseded_by(request.cause)) {
             return;
         }
-        info!(reason = requested.reason, "another link is tried; the present one stays until that answers");
+        info!(
+            reason = request.reason,
+            "trying another link; the current link stays up until the new one works"
+        );
+        // A failover that has sent a hello must not be cancelled: the cluster might now refuse the current link, because it is
+        // older than that hello (rule P14). If the replaced failover has sent a hello, the same holds for the new failover.
         let hello_sent = self.failover.take().is_some_and(|failover| failover.has_sent_hello());
-        self.failover = Some(Failover::start(self.dialer(), current_node, requested.kind, hello_sent));
+        self.failover = Some(Failover::start(self.dialer(), current_node, request.cause, hello_sent));
     }
 
-    /// Makes a connection that a node has welcomed the current link.
+    /// Replaces the current link with `welcomed`, a new connection that a node has accepted.
     async fn switch_to(&mut self, welcomed: Welcomed) {
         self.followed.record_answer();
-        self.store_trust(self.parts.trust.welcomed(&welcomed.welcome));
+        self.store_trust(self.parts.trust.with_welcome(&welcomed.welcome));
         let (dir, credentials) = (&self.parts.dir, &self.parts.credentials);
-        // The cluster may have changed to a new CA, which the welcome then names.
-        if let Some(with_new_ca) = certificate::follow_ca(dir, credentials, &welcomed.welcome.trust_ca_der) {
+        // The cluster might have changed to a new CA, which the welcome then names.
+        if let Some(with_new_ca) = certificate::trust_new_ca(dir, credentials, &welcomed.welcome.trust_ca_der)
+        {
             self.parts.credentials = Arc::new(with_new_ca);
         }
         let sessions = Arc::clone(&self.parts.sessions);
-        // This drops and closes the previous link, after `start` has announced the new one.
+        // This drops and closes the previous link, after `LiveLink::start` has told the main loop about the new one.
         self.current = Some(LiveLink::start(welcomed, self.parts.inputs.clone(), sessions).await);
     }
 
-    async fn on_end(&mut self, end: End) -> Result<(), Revoked> {
+    async fn on_end(&mut self, end: LinkEnd) -> Result<(), Revoked> {
         let Some(link) = self.current.take() else { return Ok(()) };
-        let _ended = self.parts.inputs.send(Input::LinkDown(link.id)).await;
-        self.avoid = Some(link.node);
+        // `serial` is the number that identifies this connection.
+        self.parts.inputs.send(Input::LinkDown(link.serial)).await.ok();
+        self.last_lost_node = Some(link.node);
         if link.since.elapsed() >= STABLE_AFTER {
             self.backoff.reset();
         }
-        let End::Broken(reason) = end else { return Err(Revoked) };
+        // The only other way for a link to end is that the cluster has removed this host.
+        let LinkEnd::Broken(reason) = end else { return Err(Revoked) };
         warn!(node = link.node, reason, "the link is lost; runners keep running");
         if self.failover.is_none() {
-            // Back off even if another node is available: a node that closes many links closes them all at once.
-            tokio::time::sleep(self.backoff.next()).await;
+            // Back off even if another node is available. Many agents can lose their links at the same moment, and they should
+            // not all reconnect at once.
+            tokio::time::sleep(self.backoff.next_wait()).await;
         }
         Ok(())
     }
 
-    fn store_trust(&mut self, trust: Trust) {
+    fn store_trust(&mut self, trust: TrustBundle) {
         if trust != self.parts.trust {
             if let Err(error) = trust.save(&self.parts.dir) {
                 warn!(
-                    error = chain(&error),
-                    "the trust bundle cannot be stored; it is used until the agent exits"
+                    error = format_error_chain(&error),
+                    "the trust bundle cannot be saved; it is kept in memory until the agent exits"
                 );
             }
             self.parts.trust = trust;
@@ -297,7 +320,8 @@ impl Link {
     }
 
     fn on_certificate(&mut self, response: &v1::CertificateResponse) {
-        if let Some(renewed) = certificate::accept(&self.parts.dir, &self.parts.credentials, response) {
+        if let Some(renewed) = certificate::accept_renewal(&self.parts.dir, &self.parts.credentials, response)
+        {
             self.parts.credentials = Arc::new(renewed);
         }
     }

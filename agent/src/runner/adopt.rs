@@ -1,11 +1,17 @@
-//! *Adopts* a runner: finds out its state from its directory, and connects to its shim if that is running. A *shim* is the process that
-//! owns one runner's terminal and outlives the agent. Each directory belongs to one *epoch*, one start of a runner.
+//! *Adopts* a runner: determines the runner's state from its directory, and connects to its shim if the shim is running. The host
+//! agent (the daemon that this crate implements) does this for runners that it is not connected to, for example after a restart.
 //!
-//! A shim's *home* is the directory in which it writes its files. That is the runner's directory, unless the agent's data directory was
-//! moved or replaced while the shim ran.
+//! - A *runner* is a command that the cluster runs on this host. An *epoch* is one start of a runner, and has its own directory.
+//! - A *shim* is the process that owns one runner's terminal. It keeps running when the agent exits, and holds a lock on a file
+//!   in the epoch's directory.
+//! - An *observation* is a report of a runner's state. The *exit record* is the file that holds the last observation of an epoch.
 //!
-//! If a shim died without writing an exit record, this module kills the remaining processes and writes the record. It never ends a
-//! runner whose shim is alive: only a stop request does that (see [`Launcher::signal_shim`]).
+//! A shim's *home* is the directory in which it writes its files. Normally that is the epoch's directory, which is called `dir`
+//! below and lies in the agent's data directory. But the data directory might be moved to another disk, or replaced by a backup,
+//! while the shim runs. Then `dir` is only a copy, and the shim keeps writing to the original, which remains its home.
+//!
+//! If a shim died without writing an exit record, this module kills the remaining processes and writes the record. It never ends
+//! a runner whose shim is alive: only a stop request does that (see [`Launcher::signal_shim`]).
 
 use std::fs::{self, File};
 use std::io;
@@ -14,12 +20,12 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use stratavore_proto::v1;
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 
 use super::client::{Client, ClientError};
 use super::dead_shim::DeadShim;
 use super::launch::Launcher;
-use super::sweep::{self, is_alive, signal_process, sweep};
+use super::sweep::{self, is_alive, kill_remaining_processes, signal_process};
 use super::{home, unresponsive};
 use crate::epoch::RunnerKey;
 use crate::lock;
@@ -30,18 +36,19 @@ use crate::shim::log::{
     self,
     writer::{Limits, LogWriter},
 };
-use crate::shim::wire::Record;
+use crate::shim::wire::EpochStatus;
 
-/// The number of connection attempts before a shim counts as unresponsive. A starting shim may not be listening yet.
+/// The number of connection attempts before a shim counts as unresponsive. A shim that is starting might not be listening yet.
 const CONNECT_TRIES: u32 = 3;
 
 /// The pause between two connection attempts.
 const CONNECT_PAUSE: Duration = Duration::from_millis(700);
 
-/// How many times to poll for the exit of a shim that has released its lock. At `sweep::PAUSE` apart, that is two seconds in total.
+/// How many times to poll for the exit of a shim that has released its lock. With `sweep::POLL_INTERVAL` between polls, that is
+/// two seconds in total.
 const EXIT_POLLS_MAX: u32 = 100;
 
-/// The state found in a directory.
+/// The runner's state, as found in an epoch's directory.
 #[derive(Debug)]
 pub enum Adoption {
     /// The shim is running, and this client is connected to it.
@@ -50,7 +57,8 @@ pub enum Adoption {
     Unresponsive { observation: v1::Observation, cause: String },
     /// The runner has ended, and its shim has recorded how.
     Exited(v1::Observation),
-    /// The shim died before it could record the end. Its remaining processes have been killed, and the record has been written.
+    /// The shim died without writing an exit record. The runner's remaining processes have been killed, and the record has been
+    /// written.
     ShimLost(v1::Observation),
     /// Nothing ever ran here.
     Empty,
@@ -63,16 +71,17 @@ pub enum AdoptError {
     Io(#[from] io::Error),
     #[error("the shim is just starting or exiting; try again")]
     InTransition,
-    /// The data directory is a copy, and the shim belongs to the agent of the original. Nothing is changed.
+    /// This agent's data directory is a copy of another data directory. The shim belongs to the agent that is running on the
+    /// original, so it is left alone.
     #[error("the shim of this epoch (pid {pid}) belongs to another running agent: this directory is a copy")]
     Copied { pid: i32 },
 }
 
 impl Launcher {
-    /// Reads the actual state from a directory.
+    /// Determines the runner's state from the epoch's directory `dir`, and connects to the shim if it is running.
     ///
     /// # Errors
-    /// When the directory cannot be read, its shim is just starting or exiting, or the shim belongs to another agent.
+    /// Fails if the directory cannot be read, its shim is just starting or exiting, or the shim belongs to another agent.
     pub async fn adopt(&self, dir: &Path) -> Result<Adoption, AdoptError> {
         let mut cause = String::new();
         for attempt in 0..CONNECT_TRIES {
@@ -80,22 +89,25 @@ impl Launcher {
                 tokio::time::sleep(CONNECT_PAUSE).await;
             }
             // `None` means that another process holds the lock.
-            let lock = lock::take(&lock_path(dir))?;
-            let Some(home) = self.shim_home(dir, lock.is_some()).await? else {
-                return self.without_shim(dir, lock).await;
+            let lock = lock::try_acquire(&lock_path(dir))?;
+            let Some(home) = self.find_shim_home(dir, lock.is_some()).await? else {
+                return self.adopt_without_shim(dir, lock).await;
             };
-            // Release the lock, if it was taken above, because a shim may still be starting.
+            // If the lock was taken above, release it, because a shim that is still starting needs it.
             drop(lock);
+            // The identity file names the shim's socket and its process (by pid and start time, since pids are reused). A shim
+            // that is just starting has not written the file yet.
             let Some(identity) = Identity::read(dir)? else { continue };
             match Client::connect(identity.socket_paths(&home)).await {
                 Ok(client) => {
-                    if !home::is_same(&home, dir) {
+                    // If the shim writes its output log elsewhere, link to that log from `dir`.
+                    if !home::is_same_dir(&home, dir) {
                         home::link_log(dir, &home)?;
                     }
                     return Ok(Adoption::Live(client));
                 }
                 Err(error) => {
-                    cause = chain(&error);
+                    cause = format_error_chain(&error);
                     // The shim has already had the full request timeout; more attempts would only delay the agent.
                     if matches!(error, ClientError::Timeout) {
                         break;
@@ -109,12 +121,13 @@ impl Launcher {
             signal_process(identity.pid, identity.start_ticks, Signal::KILL);
             return Ok(record.observation.map_or(Adoption::Empty, Adoption::Exited));
         }
-        Ok(Adoption::Unresponsive { observation: unresponsive::observation(&identity), cause })
+        Ok(Adoption::Unresponsive { observation: unresponsive::build_running_report(&identity), cause })
     }
 
-    /// The home of the running shim of `dir`; `None` when no shim runs. `unlocked` says that no other process holds the lock in `dir`.
-    async fn shim_home(&self, dir: &Path, unlocked: bool) -> Result<Option<PathBuf>, AdoptError> {
-        if !unlocked {
+    /// Returns the home of the running shim of `dir`, or `None` if no shim is running. `lock_was_free` says that no other process
+    /// held the lock in `dir`. Even then a shim might be running, with its lock in a different home.
+    async fn find_shim_home(&self, dir: &Path, lock_was_free: bool) -> Result<Option<PathBuf>, AdoptError> {
+        if !lock_was_free {
             return Ok(Some(dir.to_owned()));
         }
         let Some(identity) = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id())
@@ -125,21 +138,23 @@ impl Launcher {
             if !is_alive(identity.pid, identity.start_ticks) {
                 return Ok(None);
             }
-            if let Some(home) = home::of_shim(identity.pid) {
-                // A home elsewhere is ours too, unless another agent runs on the data directory that contains it.
-                let ours = home::is_same(&home, dir) || !home::is_supervised(&home);
-                return if ours { Ok(Some(home)) } else { Err(AdoptError::Copied { pid: identity.pid }) };
+            if let Some(home) = home::find_for_shim(identity.pid) {
+                // A shim with a different home still belongs to this agent, unless another agent is running on the data directory
+                // that contains that home.
+                let is_ours = home::is_same_dir(&home, dir) || !home::is_used_by_an_agent(&home);
+                return if is_ours { Ok(Some(home)) } else { Err(AdoptError::Copied { pid: identity.pid }) };
             }
             // A dying shim releases its lock a moment before it exits.
-            tokio::time::sleep(sweep::PAUSE).await;
+            tokio::time::sleep(sweep::POLL_INTERVAL).await;
         }
         Err(AdoptError::InTransition)
     }
 
-    /// Reads a directory whose shim is not running. `lock` keeps a new shim out meanwhile.
-    async fn without_shim(&self, dir: &Path, lock: Option<File>) -> Result<Adoption, AdoptError> {
+    /// Determines the runner's state when no shim is running. Holding `lock` prevents a new shim from starting in `dir`
+    /// meanwhile.
+    async fn adopt_without_shim(&self, dir: &Path, lock: Option<File>) -> Result<Adoption, AdoptError> {
         let record = match exit::read(dir)? {
-            // The shim may have written the record in a home elsewhere.
+            // The shim might have written the record in a different home. If so, copy its files into `dir`.
             None => home::import_files(dir, None)?,
             record => record,
         };
@@ -155,22 +170,26 @@ impl Launcher {
     /// Kills the remaining processes of an epoch whose shim is dead, and writes its exit record.
     async fn record_dead_shim(&self, dir: &Path, identity: &Identity) -> io::Result<v1::Observation> {
         let rebooted = identity.boot_id != self.boot_id();
-        let leftovers = if rebooted { Vec::new() } else { sweep(identity).await };
+        let unkillable_processes =
+            if rebooted { Vec::new() } else { kill_remaining_processes(identity).await };
+        // Mark the end of the runner's output log, which the dead shim could not do.
         let log = LogWriter::open(&log::dir(dir), Limits::default());
         let log_end = log.map_or(0, |mut log| {
-            log.end_of_output();
-            log.end()
+            log.record_end();
+            log.end_offset()
         });
         let dead_shim = DeadShim {
             rebooted,
             deadline_passed: deadline::has_passed(dir),
-            leftovers,
-            fence: identity.fence.clone(),
+            leftovers: unkillable_processes,
+            // How this host kills all processes of a runner, for example through a cgroup.
+            kill_mechanism: identity.fence.clone(),
             started_at_unix_ms: identity.started_at_unix_ms,
         };
+        // These two numbers together identify the epoch.
         let epoch = v1::Epoch { incarnation: identity.incarnation, index: identity.index };
-        let observation = dead_shim.observation(&identity.runner, epoch, log_end, now_unix_ms());
-        match persist(dir, &observation) {
+        let observation = dead_shim.into_exit_record(&identity.runner, epoch, log_end, now_unix_ms());
+        match write_exit_record(dir, &observation) {
             // A read-only file system is tolerated: the end is reported even though it cannot be stored.
             Err(error) if error.kind() != io::ErrorKind::ReadOnlyFilesystem => return Err(error),
             Ok(()) | Err(_) => {}
@@ -179,38 +198,39 @@ impl Launcher {
         Ok(observation)
     }
 
-    /// Records the end of an epoch that ran here but is missing from the data directory, as after restoring a backup. Its remaining
-    /// processes are killed first.
+    /// Records the end of an epoch that ran on this host but has no directory, for example because the data directory was
+    /// restored from a backup. The epoch's remaining processes are killed first.
     ///
     /// # Errors
-    /// File system errors.
+    /// Returns any file system error.
     pub async fn record_unknown_end(&self, dir: &Path, key: &RunnerKey) -> io::Result<v1::Observation> {
         fs::create_dir_all(dir)?;
-        self.record_dead_shim(dir, &Identity::unknown(key, self.boot_id())).await
+        self.record_dead_shim(dir, &Identity::placeholder(key, self.boot_id())).await
     }
 }
 
-/// Makes sure that `dir` has the exit record of an ended runner. Its shim may have written the record elsewhere: see [`home`].
+/// Makes sure that `dir` has the exit record of an ended runner. The record might be missing because the shim wrote it in a
+/// different home (see [`home`]). `ended` is the runner's last observation.
 ///
 /// # Errors
-/// File system errors.
+/// Returns any file system error.
 pub fn store_exit_record(dir: &Path, ended: &v1::Observation) -> io::Result<()> {
-    let record = Record { observation: Some(ended.clone()), ..Default::default() };
+    let record = EpochStatus { observation: Some(ended.clone()), ..Default::default() };
     let is_stored = home::import_files(dir, Some(&record))?.is_some() || exit::read(dir)?.is_some();
-    if is_stored { Ok(()) } else { persist(dir, ended) }
+    if is_stored { Ok(()) } else { write_exit_record(dir, ended) }
 }
 
-fn persist(dir: &Path, observation: &v1::Observation) -> io::Result<()> {
-    let record = Record { observation: Some(observation.clone()), ..Default::default() };
+fn write_exit_record(dir: &Path, observation: &v1::Observation) -> io::Result<()> {
+    let record = EpochStatus { observation: Some(observation.clone()), ..Default::default() };
     let exit_file = ExitFile::create(dir)?;
     exit_file.write(&record)?;
     exit_file.sync()
 }
 
-/// Removes a directory with all its contents. A missing directory is no error.
+/// Removes a directory with all its contents. A missing directory is not an error.
 ///
 /// # Errors
-/// File system errors.
+/// Returns any file system error.
 pub fn remove_dir(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

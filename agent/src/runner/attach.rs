@@ -1,7 +1,8 @@
 //! Relays between one viewer and a shim, by translating between the API's attach messages and the frames on the shim's socket.
 //!
-//! A *viewer* is a client that is attached to a runner's terminal. Of several viewers only one, the *driver*, may type. A *shim* is the
-//! process that owns one runner's terminal and outlives the agent.
+//! A *runner* is a command that the cluster runs. A *shim* is the process that owns one runner's terminal; it outlives the host
+//! agent (this daemon). A *viewer* is a client that is attached to a runner's terminal. If there are several viewers, only one of
+//! them, the *driver*, is allowed to type.
 
 use std::path::Path;
 
@@ -13,56 +14,60 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 
-use super::client::{ClientError, Connection, decode, refusal};
+use super::client::{ClientError, Connection, decode, decode_refusal};
 use crate::shim::wire::{self, kind};
 
-/// The most responses queued for a viewer. At 64 KiB each, a slow viewer costs at most 512 KiB here; beyond that the shim's own queue
-/// fills.
+/// The most responses queued for a viewer. An output response holds up to 64 KiB, so a slow viewer uses about 512 KiB here.
+/// Further output waits in the shim's queue.
 const RESPONSES_MAX: usize = 8;
 
-/// The most requests queued for the shim; people type far slower than the shim reads.
+/// The most requests queued for the shim. A short queue is enough, because people type far more slowly than the shim reads.
 const REQUESTS_MAX: usize = 64;
 
-/// A snapshot (a redraw of the whole screen) above this size is split into several messages, since a frame between agent and node holds
-/// at most 1 MiB.
+/// A snapshot (a redraw of the whole screen) above this size is split into several messages, because a message from the host
+/// agent to a cluster node can hold at most 1 MiB.
 const SNAPSHOT_BYTES_MAX: usize = 512 * 1024;
 
-/// The size of one read from the shim: two full output frames.
-const READ_BYTES: usize = 2 * wire::CHUNK_BYTES_MAX;
+/// How much free space is reserved when the read buffer grows: enough for two full output frames.
+const BUFFER_RESERVE_BYTES: usize = 2 * wire::CHUNK_BYTES_MAX;
 
 /// The buffer is grown before a read when it has less free space than this.
-const READ_BYTES_MIN: usize = 4 * 1024;
+const BUFFER_FREE_BYTES_MIN: usize = 4 * 1024;
 
-/// The channels of an attached viewer. The first response is `ready`, and the last one is `exit`. Dropping either channel detaches the
-/// viewer.
+/// The channels of an attached viewer. The first response is `Ready`. When the runner ends, the last response is `Exit`. Dropping
+/// either channel detaches the viewer.
 #[derive(Debug)]
 pub struct Attachment {
     pub requests: mpsc::Sender<v1::AttachRequest>,
     pub responses: mpsc::Receiver<v1::AttachResponse>,
 }
 
-/// Attaches to the shim that listens at `socket`, and starts the task that relays. `viewer` is the viewer's name.
-pub(super) async fn open(
+/// Attaches a viewer to the shim that listens at `socket`, and starts the relay task.
+pub(super) async fn attach_viewer(
     socket: &Path,
-    open: v1::AttachOpen,
-    viewer: &str,
+    options: v1::AttachOpen,
+    viewer_name: &str,
 ) -> Result<Attachment, ClientError> {
     let (mut connection, _) = Connection::open(socket).await.map_err(io_error_as_gone)?;
-    let attach = wire::Attach { open: Some(open), viewer: viewer.to_owned() };
+    let attach = wire::Attach { open: Some(options), viewer: viewer_name.to_owned() };
     connection.send(&wire::frame(kind::ATTACH, &attach)).await?;
     let (frame_kind, body) = connection.receive().await?;
     let ready = match frame_kind {
-        kind::READY => Response::Ready(decode(&body)?),
-        kind::REFUSED => return Err(refusal(&body)?),
-        other => return Err(ClientError::Protocol(format!("frame {other} instead of ready"))),
+        kind::ATTACHED => Response::Ready(decode(&body)?),
+        kind::REFUSED => return Err(decode_refusal(&body)?),
+        other => {
+            return Err(ClientError::Protocol(format!(
+                "the shim answered the attach request with a frame of kind {other}"
+            )));
+        }
     };
-    let (requests, incoming) = mpsc::channel(REQUESTS_MAX);
-    let (outgoing, responses) = mpsc::channel(RESPONSES_MAX);
-    tokio::spawn(relay(connection, ready, incoming, outgoing));
+    let (requests, from_viewer) = mpsc::channel(REQUESTS_MAX);
+    let (to_viewer, responses) = mpsc::channel(RESPONSES_MAX);
+    tokio::spawn(relay(connection, ready, from_viewer, to_viewer));
     Ok(Attachment { requests, responses })
 }
 
-/// A missing socket means that the shim has exited.
+/// Converts an I/O error from connecting into `Gone`, because a socket that cannot be reached means that the shim has exited.
 fn io_error_as_gone(error: ClientError) -> ClientError {
     match error {
         ClientError::Io(_) => ClientError::Gone,
@@ -70,19 +75,19 @@ fn io_error_as_gone(error: ClientError) -> ClientError {
     }
 }
 
-/// Runs both directions until one of them ends. `ready` is the first response for the viewer.
+/// Relays input and output until either direction ends. `ready` is the first response for the viewer.
 async fn relay(
     connection: Connection,
     ready: Response,
-    incoming: mpsc::Receiver<v1::AttachRequest>,
-    outgoing: mpsc::Sender<v1::AttachResponse>,
+    from_viewer: mpsc::Receiver<v1::AttachRequest>,
+    to_viewer: mpsc::Sender<v1::AttachResponse>,
 ) {
     let Connection { reader, writer, buffer } = connection;
-    let mut output = OutputRelay { reader, buffer, outgoing: outgoing.clone() };
+    let mut output = OutputRelay { reader, buffer, to_viewer: to_viewer.clone() };
     tokio::select! {
         _ended = output.run(ready) => {}
-        _closed = relay_input(writer, incoming) => {}
-        () = outgoing.closed() => {}
+        _closed = relay_input(writer, from_viewer) => {}
+        () = to_viewer.closed() => {}
     }
 }
 
@@ -91,7 +96,7 @@ struct OutputRelay {
     reader: tokio::net::unix::OwnedReadHalf,
     /// Bytes from the shim that have not been parsed into frames yet.
     buffer: bytes::BytesMut,
-    outgoing: mpsc::Sender<v1::AttachResponse>,
+    to_viewer: mpsc::Sender<v1::AttachResponse>,
 }
 
 impl OutputRelay {
@@ -103,24 +108,26 @@ impl OutputRelay {
                     kind::OUTPUT => self.send_output(body.freeze()).await?,
                     kind::SNAPSHOT => self.send_snapshot(decode(&body)?).await?,
                     kind::DRIVER => self.send(Response::Driver(decode(&body)?)).await?,
-                    // How much of the viewer's input the program has taken.
-                    kind::TAKEN => self.send(Response::Taken(decode(&body)?)).await?,
-                    // A query of the program that only the viewer's real terminal can answer.
+                    // How much of the viewer's input has reached the runner.
+                    kind::INPUT_COUNT => self.send(Response::Taken(decode(&body)?)).await?,
+                    // The runner has sent an escape sequence that queries the terminal, and only the viewer's real terminal can
+                    // answer it.
                     kind::QUERY => self.send(Response::Query(decode(&body)?)).await?,
                     kind::EXIT => {
-                        let record: wire::Record = decode(&body)?;
-                        let exit = record.observation.and_then(|observation| observation.exit);
+                        // The runner's final status. Its `observation` is the part that is reported to the cluster.
+                        let status: wire::EpochStatus = decode(&body)?;
+                        let exit = status.observation.and_then(|observation| observation.exit);
                         return self.send(Response::Exit(v1::AttachExit { exit })).await;
                     }
-                    // Newer shims may send more kinds of frames.
+                    // Newer shims might send more kinds of frames.
                     _ => {}
                 }
             }
             // Reserve space for a whole output frame, because growing the buffer in the middle of a frame copies it.
-            if self.buffer.capacity() - self.buffer.len() < READ_BYTES_MIN {
-                self.buffer.reserve(READ_BYTES);
+            if self.buffer.capacity() - self.buffer.len() < BUFFER_FREE_BYTES_MIN {
+                self.buffer.reserve(BUFFER_RESERVE_BYTES);
             }
-            super::client::fill(&mut self.reader, &mut self.buffer).await?;
+            super::client::read_more(&mut self.reader, &mut self.buffer).await?;
         }
     }
 
@@ -128,8 +135,8 @@ impl OutputRelay {
         let Some((offset, stream, data)) = wire::parse_output(&body) else {
             return Err(ClientError::Protocol("an output frame without a header".into()));
         };
-        let (data, stderr) = (body.slice_ref(data), stream == wire::Stream::Err);
-        self.send(Response::Output(v1::AttachOutput { data, offset, stderr })).await
+        let (data, is_stderr) = (body.slice_ref(data), stream == wire::Stream::Err);
+        self.send(Response::Output(v1::AttachOutput { data, offset, stderr: is_stderr })).await
     }
 
     async fn send_snapshot(&self, mut snapshot: v1::AttachSnapshot) -> Result<(), ClientError> {
@@ -144,32 +151,33 @@ impl OutputRelay {
 
     async fn send(&self, message: Response) -> Result<(), ClientError> {
         let response = v1::AttachResponse { message: Some(message) };
-        self.outgoing.send(response).await.map_err(|_| ClientError::Gone)
+        self.to_viewer.send(response).await.map_err(|_| ClientError::Gone)
     }
 }
 
 /// Forwards the viewer's input to the shim.
 async fn relay_input(
     mut writer: OwnedWriteHalf,
-    mut incoming: mpsc::Receiver<v1::AttachRequest>,
+    mut from_viewer: mpsc::Receiver<v1::AttachRequest>,
 ) -> Result<(), ClientError> {
-    while let Some(request) = incoming.recv().await {
+    while let Some(request) = from_viewer.recv().await {
         match request.message {
             Some(Request::Input(data)) => {
                 for piece in data.chunks(wire::CHUNK_BYTES_MAX) {
                     writer.write_all(&wire::raw_frame(kind::INPUT, piece)).await?;
                 }
             }
-            // Input with an offset, which the viewer can resend without any byte being typed twice.
+            // `Typed` is input with a byte offset. The offset lets the shim skip bytes that it already has, so the viewer can
+            // safely resend them.
             Some(Request::Typed(v1::AttachTyped { mut offset, data })) => {
                 for piece in data.chunks(wire::CHUNK_BYTES_MAX) {
-                    writer.write_all(&wire::typed_frame(offset, piece)).await?;
+                    writer.write_all(&wire::counted_input_frame(offset, piece)).await?;
                     offset += piece.len() as u64;
                 }
             }
             Some(Request::Resize(size)) => writer.write_all(&wire::frame(kind::RESIZE, &size)).await?,
-            // The viewer's terminal has answered all queries up to this id.
-            Some(Request::Answered(id)) => writer.write_all(&wire::frame(kind::ANSWERED, &id)).await?,
+            // The viewer's terminal has answered all of the runner's queries (see `kind::QUERY` above) up to this id.
+            Some(Request::Answered(id)) => writer.write_all(&wire::frame(kind::QUERY_ANSWERED, &id)).await?,
             Some(Request::CloseInput(true)) => {
                 writer.write_all(&wire::raw_frame(kind::CLOSE_INPUT, &[])).await?
             }

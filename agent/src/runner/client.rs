@@ -1,8 +1,9 @@
-//! The agent's control connection to one shim. A *shim* is the process that owns one runner's terminal and outlives the agent.
+//! The host agent's control connection to one shim. A *runner* is one command that the cluster runs. Its *shim* is the process
+//! that owns the runner's terminal and keeps running when the host agent restarts.
 //!
-//! A *viewer* is a client that is attached to that terminal, and the *driver* is the one viewer that may type. The shim's *lease* holds
-//! the deadline at which it kills the runner unless the agent sends a later one. An *observation* is the shim's report of the runner's
-//! status.
+//! A *viewer* is a user's client that is attached to that terminal, and the *driver* is the one viewer that is allowed to type.
+//! The shim's *lease* holds a deadline: the shim kills the runner at that time unless the host agent has sent a later deadline.
+//! An *observation* is the shim's report of the runner's status.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,16 +22,16 @@ use super::attach::{self, Attachment};
 use crate::shim::listeners::short_socket_path;
 use crate::shim::wire::{self, PROTOCOL_MAX, PROTOCOL_MIN, REPLY_BYTES_MAX, kind};
 
-/// The most requests queued for one shim, which answers each within microseconds.
+/// The capacity of the queue of requests to one shim. It can be small, because a shim answers within microseconds.
 const REQUESTS_MAX: usize = 32;
 
-/// A shim answers immediately; one that does not within this time is hung.
+/// A shim that has not answered within this time is considered hung.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a request to a shim failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The connection ended; [`super::Launcher::adopt`] finds out the runner's state.
+    /// The connection ended; call [`super::Launcher::adopt`] to find out the runner's state.
     #[error("the shim is gone")]
     Gone,
     #[error("refused ({code}): {message}")]
@@ -39,17 +40,18 @@ pub enum ClientError {
     Timeout,
     #[error("the shim's socket failed")]
     Io(#[from] io::Error),
-    #[error("the shim sent what this agent does not understand: {0}")]
+    #[error("the shim sent something that this host agent does not understand: {0}")]
     Protocol(String),
 }
 
-/// A running shim. Cheap to clone; all clones share one connection.
+/// A client of one running shim. Cheap to clone; all clones share one connection.
 #[derive(Debug, Clone)]
 pub struct Client {
     requests: mpsc::Sender<Request>,
     observation: watch::Receiver<v1::Observation>,
     lease: Option<wire::Lease>,
-    /// The sockets on which the shim listens; they are equivalent.
+    /// The sockets on which the shim listens. Any of them can be used for any request. There is more than one, because the system
+    /// might remove a socket's file, for example when the user logs out.
     socket_paths: Vec<PathBuf>,
 }
 
@@ -64,7 +66,7 @@ struct Request {
 type Reply = (u8, BytesMut);
 
 impl Client {
-    /// Connects to the first of `socket_paths` that accepts, and subscribes to the shim's status.
+    /// Connects to the first of `socket_paths` that accepts, and subscribes to the shim's observations.
     pub(super) async fn connect(socket_paths: Vec<PathBuf>) -> Result<Self, ClientError> {
         let mut opened = Err(ClientError::Gone);
         for socket_path in &socket_paths {
@@ -76,20 +78,22 @@ impl Client {
         }
         let (mut connection, welcome) = opened?;
         connection.send(&wire::raw_frame(kind::WATCH, &[])).await?;
-        let status = welcome.status.and_then(|status| status.observation).unwrap_or_default();
-        let (sender, observation) = watch::channel(status);
+        let first_observation = welcome.status.and_then(|status| status.observation).unwrap_or_default();
+        let (sender, observation) = watch::channel(first_observation);
         let (requests, incoming) = mpsc::channel(REQUESTS_MAX);
-        tokio::spawn(ConnectionTask { connection, status: sender, incoming, pending: VecDeque::new() }.run());
+        tokio::spawn(
+            ConnectionTask { connection, observation: sender, incoming, pending: VecDeque::new() }.run(),
+        );
         Ok(Self { requests, observation, lease: welcome.lease, socket_paths })
     }
 
-    /// The latest status.
+    /// The shim's latest observation.
     #[must_use]
     pub fn observation(&self) -> v1::Observation {
         self.observation.borrow().clone()
     }
 
-    /// Subscribes to the status. The channel closes when the shim dies.
+    /// Subscribes to the shim's observations. The channel closes when the shim dies.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<v1::Observation> {
         self.observation.clone()
@@ -101,21 +105,22 @@ impl Client {
         self.lease
     }
 
-    /// Sends the shim a deadline in ns of CLOCK_BOOTTIME, 0 for none, and returns its resulting lease (rules P5, P11 in
-    /// docs/protocol.md). A deadline earlier than the current one applies only with `lower` (rule P13).
+    /// Sends the shim a deadline, and returns the shim's resulting lease (rules P5, P11 in docs/protocol.md). `deadline_ns` is a
+    /// time on CLOCK_BOOTTIME, or 0 for no deadline. The shim ignores a deadline that is earlier than its current one unless
+    /// `allow_earlier` is set (rule P13).
     ///
     /// # Errors
-    /// When the shim has exited or hangs; refused by a shim that does not support deadlines.
-    pub async fn set_lease(&self, deadline_ns: u64, lower: bool) -> Result<wire::Lease, ClientError> {
-        let frame = wire::frame(kind::LEASE, &wire::SetLease { deadline_ns, lower });
+    /// Fails if the shim has exited, hangs, or does not support deadlines.
+    pub async fn set_lease(&self, deadline_ns: u64, allow_earlier: bool) -> Result<wire::Lease, ClientError> {
+        let frame = wire::frame(kind::SET_LEASE, &wire::SetLease { deadline_ns, lower: allow_earlier });
         decode(&self.request(frame).await?.1)
     }
 
-    /// Stops the runner with SIGINT, SIGTERM and SIGKILL in turn, or with `force` by SIGKILL at once. The end is reported through
-    /// [`Client::watch`].
+    /// Stops the runner by sending SIGINT, SIGTERM and SIGKILL in turn. With `force`, it sends SIGKILL at once. [`Client::watch`]
+    /// reports when the runner has ended.
     ///
     /// # Errors
-    /// When the shim has exited.
+    /// Fails if the shim has exited.
     pub async fn stop(&self, force: bool, reason: &str) -> Result<(), ClientError> {
         let stop = wire::Stop { force, reason: reason.to_owned() };
         self.request(wire::frame(kind::STOP, &stop)).await.map(drop)
@@ -124,27 +129,28 @@ impl Client {
     /// The terminal's screen as text.
     ///
     /// # Errors
-    /// Refused with `no_terminal` for runners with pipes.
+    /// Refused with `no_terminal` if the runner has pipes instead of a terminal.
     pub async fn screen(&self) -> Result<v1::GetScreenResponse, ClientError> {
-        decode(&self.request(wire::raw_frame(kind::SCREEN, &[])).await?.1)
+        decode(&self.request(wire::raw_frame(kind::GET_SCREEN_TEXT, &[])).await?.1)
     }
 
-    /// Types into the program without attaching, at most 64 KiB at once. `viewer` names the sender.
+    /// Sends up to 64 KiB of input to the runner, without attaching to its terminal. `viewer` names the sender.
     ///
     /// # Errors
-    /// Refused with `driver_taken` while there is a driver (unless `steal` is set), and with `runner_ended`, `input_full` or
-    /// `input_closed`.
-    pub async fn input(&self, data: Vec<u8>, steal: bool, viewer: &str) -> Result<(), ClientError> {
+    /// Refused with `driver_taken` while there is a driver, unless `steal` is set. The other refusal codes are `runner_ended`,
+    /// `input_full` and `input_closed`.
+    pub async fn send_input(&self, data: Vec<u8>, steal: bool, viewer: &str) -> Result<(), ClientError> {
         let input = input_message(data, steal, viewer)?;
-        self.request(wire::frame(kind::TYPE, &input)).await.map(drop)
+        self.request(wire::frame(kind::SEND_INPUT, &input)).await.map(drop)
     }
 
-    /// Like [`Client::input`], but a repeated `request_id` types nothing twice. Returns how many bytes the program has been given under
-    /// that id, or `None` if the shim is too old to count them. With empty `data` it only returns the count.
+    /// Like [`Client::send_input`], but repeating the call with the same `request_id` does not repeat the input. Returns how many
+    /// bytes the runner has been given under that id, or `None` if the shim is too old to count them. If `data` is empty, the
+    /// call only returns that count.
     ///
     /// # Errors
-    /// As [`Client::input`].
-    pub async fn input_once(
+    /// As [`Client::send_input`].
+    pub async fn send_input_once(
         &self,
         data: Vec<u8>,
         steal: bool,
@@ -152,41 +158,46 @@ impl Client {
         request_id: &str,
     ) -> Result<Option<u64>, ClientError> {
         let input = input_message(data, steal, viewer)?;
-        let once = wire::TypeOnce { request_id: request_id.to_owned(), input: Some(input) };
-        match self.request(wire::frame(kind::TYPE_ONCE, &once)).await {
-            Ok((_, body)) => decode(&body).map(|taken: v1::AttachTaken| Some(taken.offset)),
-            // A shim of the first release does not know this request and has typed nothing, so the input is sent again the plain way.
+        let once = wire::SendInputOnce { request_id: request_id.to_owned(), input: Some(input) };
+        match self.request(wire::frame(kind::SEND_INPUT_ONCE, &once)).await {
+            // The reply reuses the message `AttachTaken`, whose `offset` is the number of bytes that the runner has been given.
+            Ok((_, body)) => decode(&body).map(|accepted: v1::AttachTaken| Some(accepted.offset)),
+            // A shim from an old release does not know this request and has passed on no input, so send the input again without
+            // the request id.
             Err(ClientError::Refused { code, .. }) if code == "unknown_request" => {
                 let input = once.input.unwrap_or_default();
-                self.request(wire::frame(kind::TYPE, &input)).await.map(|_| None)
+                self.request(wire::frame(kind::SEND_INPUT, &input)).await.map(|_| None)
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Tells the shim to exit, because the cluster has acknowledged the end of its runner.
+    /// Tells the shim to exit. Call this once the cluster has acknowledged that the runner has ended.
     ///
     /// # Errors
     /// Refused with `running` if the runner has not ended.
-    pub async fn reap(&self) -> Result<(), ClientError> {
-        self.request(wire::raw_frame(kind::REAP, &[])).await.map(drop)
+    pub async fn request_exit(&self) -> Result<(), ClientError> {
+        self.request(wire::raw_frame(kind::DISMISS, &[])).await.map(drop)
     }
 
-    /// Opens a viewer, on a connection of its own.
+    /// Attaches a viewer to the runner's terminal, over a new connection to the shim.
     ///
     /// # Errors
-    /// Refused with `driver_taken` if there is a driver already, unless `open` asks only to observe or to take the driver's place.
+    /// Refused with `driver_taken` if there is a driver already, unless `open` asks for read-only access or to replace the
+    /// driver.
     pub async fn attach(&self, open: v1::AttachOpen, viewer: &str) -> Result<Attachment, ClientError> {
         for socket_path in &self.socket_paths {
-            match attach::open(socket_path, open.clone(), viewer).await {
+            match attach::attach_viewer(socket_path, open.clone(), viewer).await {
                 Err(ClientError::Gone) => {}
                 opened => return opened,
             }
         }
+        // No socket could be reached. If the control connection is still open, the shim is alive and only the files are gone.
         if self.requests.is_closed() {
             return Err(ClientError::Gone);
         }
-        let message = "its sockets were removed; it still runs, and `screen`, `send` and `logs` work";
+        let message = "the sockets for attaching were removed; the runner still runs, \
+                       and the commands `screen`, `send` and `logs` still work";
         Err(ClientError::Refused { code: "unreachable".into(), message: message.into() })
     }
 
@@ -200,10 +211,11 @@ impl Client {
     }
 }
 
-/// The task that owns the connection. The shim answers requests in order, and sends status frames in between.
+/// The task that owns the connection. The shim answers requests in order, and sends its observations in between, as
+/// `STATUS` frames.
 struct ConnectionTask {
     connection: Connection,
-    status: watch::Sender<v1::Observation>,
+    observation: watch::Sender<v1::Observation>,
     incoming: mpsc::Receiver<Request>,
     /// Where to send the answers to the requests that have been written, oldest first.
     pending: VecDeque<oneshot::Sender<Result<Reply, ClientError>>>,
@@ -214,7 +226,7 @@ impl ConnectionTask {
         loop {
             let Connection { reader, writer, buffer } = &mut self.connection;
             tokio::select! {
-                read = fill(reader, buffer) => {
+                read = read_more(reader, buffer) => {
                     if read.is_err() || self.handle_frames().is_err() {
                         return;
                     }
@@ -235,12 +247,12 @@ impl ConnectionTask {
         while let Some((frame_kind, body)) = take_frame(&mut self.connection.buffer)? {
             match frame_kind {
                 kind::STATUS => {
-                    let status: wire::Record = decode(&body)?;
+                    let status: wire::EpochStatus = decode(&body)?;
                     if let Some(observation) = status.observation {
-                        self.status.send_replace(observation);
+                        self.observation.send_replace(observation);
                     }
                 }
-                kind::REFUSED => self.answer(Err(refusal(&body)?)),
+                kind::REFUSED => self.answer(Err(decode_refusal(&body)?)),
                 _ => self.answer(Ok((frame_kind, body))),
             }
         }
@@ -249,7 +261,7 @@ impl ConnectionTask {
 
     fn answer(&mut self, answer: Result<Reply, ClientError>) {
         if let Some(reply) = self.pending.pop_front() {
-            // The caller may have stopped waiting.
+            // The caller might have stopped waiting.
             drop(reply.send(answer));
         }
     }
@@ -266,7 +278,8 @@ pub(super) struct Connection {
 impl Connection {
     /// Connects and negotiates the protocol version.
     pub(super) async fn open(socket: &Path) -> Result<(Self, wire::Welcome), ClientError> {
-        // A socket's path has a length limit. The short path may lead through `_dir`, which must stay open until the connection is made.
+        // A socket's path has a length limit. To shorten it, `path` might refer to the socket's directory through the file
+        // descriptor `_dir`, which must therefore stay open until the connection is made.
         let (path, _dir) = short_socket_path(socket)?;
         let (reader, writer) = UnixStream::connect(path).await?.into_split();
         let mut connection = Self { reader, writer, buffer: BytesMut::new() };
@@ -276,7 +289,7 @@ impl Connection {
         let (frame_kind, body) = greeting.map_err(|_| ClientError::Timeout)??;
         match frame_kind {
             kind::WELCOME => Ok((connection, decode(&body)?)),
-            kind::REFUSED => Err(refusal(&body)?),
+            kind::REFUSED => Err(decode_refusal(&body)?),
             other => Err(ClientError::Protocol(format!("frame {other} instead of a welcome"))),
         }
     }
@@ -290,19 +303,19 @@ impl Connection {
             if let Some(frame) = take_frame(&mut self.buffer)? {
                 return Ok(frame);
             }
-            fill(&mut self.reader, &mut self.buffer).await?;
+            read_more(&mut self.reader, &mut self.buffer).await?;
         }
     }
 }
 
 /// Reads more bytes into `buffer`; the end of the connection is an error. Cancel-safe.
-pub(super) async fn fill(reader: &mut OwnedReadHalf, buffer: &mut BytesMut) -> Result<(), ClientError> {
+pub(super) async fn read_more(reader: &mut OwnedReadHalf, buffer: &mut BytesMut) -> Result<(), ClientError> {
     if reader.read_buf(buffer).await? == 0 { Err(ClientError::Gone) } else { Ok(()) }
 }
 
-/// Removes the first frame from `buffer`; `None` while it is incomplete.
+/// Removes the first frame from `buffer` and returns it. Returns `None` while that frame is incomplete.
 pub(super) fn take_frame(buffer: &mut BytesMut) -> Result<Option<Reply>, ClientError> {
-    let length = wire::peek(buffer, REPLY_BYTES_MAX)
+    let length = wire::peek_frame_length(buffer, REPLY_BYTES_MAX)
         .map_err(|length| ClientError::Protocol(format!("a frame of {length} bytes")))?;
     match length {
         Some(length) if buffer.len() >= length => {
@@ -320,12 +333,12 @@ pub(super) fn take_frame(buffer: &mut BytesMut) -> Result<Option<Reply>, ClientE
     }
 }
 
-fn input_message(data: Vec<u8>, steal: bool, viewer: &str) -> Result<wire::Type, ClientError> {
+fn input_message(data: Vec<u8>, steal: bool, viewer: &str) -> Result<wire::SendInput, ClientError> {
     if data.len() > wire::CHUNK_BYTES_MAX {
         let message = format!("{} bytes sent at once; the limit is {}", data.len(), wire::CHUNK_BYTES_MAX);
         return Err(ClientError::Refused { code: "bad_argument".into(), message });
     }
-    Ok(wire::Type { data, steal, viewer: viewer.chars().take(32).collect() })
+    Ok(wire::SendInput { data, steal, viewer: viewer.chars().take(32).collect() })
 }
 
 pub(super) fn decode<M: Message + Default>(body: &[u8]) -> Result<M, ClientError> {
@@ -333,7 +346,7 @@ pub(super) fn decode<M: Message + Default>(body: &[u8]) -> Result<M, ClientError
 }
 
 /// Decodes the shim's refusal into the error to report. `Err` means that the refusal itself cannot be decoded.
-pub(super) fn refusal(body: &[u8]) -> Result<ClientError, ClientError> {
+pub(super) fn decode_refusal(body: &[u8]) -> Result<ClientError, ClientError> {
     let refused: wire::Refused = decode(body)?;
     Ok(ClientError::Refused { code: refused.code, message: refused.message })
 }

@@ -1,12 +1,12 @@
-//! Builds the exit record of a runner whose shim died without writing one. A *shim* is the process that owns one runner's terminal and
-//! outlives the agent. This module does no I/O.
+//! Builds the *exit record*, the final status report, of a runner whose shim died without writing that record. A *runner* is a
+//! command that the cluster runs, and its *shim* is the process that owns its terminal. This module does no I/O.
 
 use stratavore_proto::v1;
 
 use crate::shim::deadline;
 
-/// The revision number of such a record. The record with the higher revision wins. A shim counts one revision for each state change, so
-/// this number is higher than any that the shim can have reported.
+/// The revision number of an exit record that is built here. A report replaces another only if its revision is higher. A shim
+/// raises the revision by one for each of the runner's few state changes, so it never reaches this number.
 pub(super) const REV_WITHOUT_SHIM: u64 = 1000;
 
 /// What the host can observe about a dead shim that left no record.
@@ -14,20 +14,21 @@ pub(super) const REV_WITHOUT_SHIM: u64 = 1000;
 pub struct DeadShim {
     /// Whether the machine has rebooted since the shim started.
     pub rebooted: bool,
-    /// Whether the shim's deadline had passed. The deadline limits how long a runner may run without contact with the cluster, and the
-    /// kernel kills the shim at that time (rule P11 in docs/protocol.md).
+    /// Whether the shim's deadline had passed. The deadline limits how long a runner is allowed to run without contact with the
+    /// cluster, and the kernel kills the shim at that time (rule P11 in docs/protocol.md).
     pub deadline_passed: bool,
     /// The runner's remaining processes that cannot be killed (rule P15).
     pub leftovers: Vec<String>,
-    /// The mechanism that contained the runner's processes: `cgroup`, `pidns` or `weak`.
-    pub fence: String,
+    /// How the host tracks and kills all of the runner's processes: with a `cgroup`, with a PID namespace (`pidns`), or with
+    /// neither (`weak`).
+    pub kill_mechanism: String,
     pub started_at_unix_ms: i64,
 }
 
 impl DeadShim {
-    /// Builds the record. `epoch` names this start of the runner, and `log_end` is the number of bytes of its output.
+    /// Builds the exit record. `epoch` names this start of the runner, and `log_end` is the number of bytes of its output.
     #[must_use]
-    pub fn observation(
+    pub fn into_exit_record(
         self,
         runner: &str,
         epoch: v1::Epoch,
@@ -50,7 +51,7 @@ impl DeadShim {
             log_end,
             started_at_unix_ms: self.started_at_unix_ms,
             ended_at_unix_ms,
-            fence: self.fence,
+            fence: self.kill_mechanism,
             ..Default::default()
         }
     }

@@ -1,5 +1,6 @@
-//! Freezes a runner: none of its processes runs until it is thawed or stopped. This uses the runner's cgroup if it has one, and SIGSTOP
-//! otherwise. The runner's *shim*, the process that owns its terminal, keeps running.
+//! Freezes and thaws a *runner*, a command that this host runs for the cluster. The processes of a frozen runner do not run until
+//! the runner is thawed or told to terminate. Freezing uses the runner's cgroup if it has one, and SIGSTOP otherwise. The
+//! runner's *shim*, the process that owns its terminal, keeps running.
 
 use std::io;
 use std::path::Path;
@@ -13,23 +14,25 @@ use crate::shim::fence::descendants::{Stat, descendants};
 use crate::shim::identity::Identity;
 
 impl Launcher {
-    /// Freezes all processes of the runner in `dir` except its shim, or thaws them.
+    /// Freezes or thaws all of a runner's processes except its shim. `dir` is the runner's directory, in which the shim keeps its
+    /// files.
     ///
     /// # Errors
-    /// When its directory cannot be read.
+    /// Fails if `dir` cannot be read.
     pub fn set_frozen(&self, dir: &Path, freeze: bool) -> io::Result<()> {
-        // The identity file names the shim's process. One from an earlier boot is stale, and there is nothing to freeze.
+        // The identity file records the shim's pid and the runner's cgroup. If the file is missing or was written before the last
+        // reboot, there is nothing to freeze.
         let Some(identity) = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id())
         else {
             return Ok(());
         };
-        // A `Leaf` is the runner's own cgroup.
-        let used_cgroup = Leaf::open(&identity.cgroup).is_ok_and(|leaf| leaf.freeze(freeze).is_ok());
+        // A `Leaf` is the runner's own cgroup, a leaf in the tree of cgroups.
+        let used_cgroup = Leaf::open(&identity.cgroup).is_ok_and(|cgroup| cgroup.set_frozen(freeze).is_ok());
         if !used_cgroup {
             let signal = if freeze { Signal::STOP } else { Signal::CONT };
             for pid in descendants(identity.pid) {
                 let Some(stat) = Stat::read(pid) else { continue };
-                // The start time guards against a reused pid.
+                // Passing the process's start time guards against a reused pid.
                 signal_process(pid, stat.start_ticks, signal);
             }
         }

@@ -1,9 +1,12 @@
-//! Finds the *home* of a running shim: the directory in which it writes its files. A *shim* is the process that owns one runner's
-//! terminal and outlives the agent.
+//! Finds the *home* of a running shim: the directory in which the shim writes its files. A *shim* is the process that owns the
+//! terminal of one *runner*, a command that the cluster runs. The host agent (the daemon on this host) starts the shims, and they
+//! keep running when the agent exits.
 //!
-//! A shim keeps writing to the directory that it was started in, even when the agent's data directory has since been moved to another
-//! disk, or replaced by a backup. The lock file that the shim holds open reveals that directory. While the runner runs, its directory in
-//! the new data directory (`dir` below) links to the output log in the home. When the runner ends, the log is copied over.
+//! Each runner has a directory within the agent's data directory, called `dir` below. Normally `dir` is also the shim's home.
+//!
+//! A shim never changes its home, though. If the data directory is moved to another disk or replaced by a backup, the home and
+//! `dir` become two different directories. The home is then found through the lock file that the shim holds open there. While the
+//! runner is running, `dir` gets a symlink to the output log in the home. When the runner ends, the log is copied into `dir`.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,52 +17,57 @@ use rustix::fs::FlockOperation;
 
 use crate::epoch::RunnerKey;
 use crate::shim::exit::{self, ExitFile};
-use crate::shim::fence::descendants::{Stat, all};
-use crate::shim::identity::{LOCK, PROCESS_NAME};
+use crate::shim::fence::descendants::{Stat, all_pids};
+use crate::shim::identity::{LOCK_FILE_NAME, PROCESS_NAME};
 use crate::shim::log;
-use crate::shim::wire::Record;
+use crate::shim::wire::EpochStatus;
 
 /// The suffix that the kernel appends to the name of an open file that was removed.
 const DELETED_SUFFIX: &str = " (deleted)";
 
-/// A moved or restored data directory has an outdated copy of the log. [`link_log`] renames it to this, and puts a symlink in its place.
-const COPIED_LOG: &str = "log.copied";
+/// A moved or restored data directory has an outdated copy of the output log. [`link_log`] gives that copy this name, to make
+/// room for the symlink.
+const OUTDATED_LOG: &str = "log.copied";
 
-/// The home of the shim `pid`; `None` when the process holds no shim lock, or belongs to another user.
-pub(super) fn of_shim(pid: i32) -> Option<PathBuf> {
+/// The home of the shim with this pid. `None` if the process has no shim's lock file open, or belongs to another Unix user.
+pub(super) fn find_for_shim(pid: i32) -> Option<PathBuf> {
     let open_files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
     open_files.flatten().find_map(|entry| {
         let target = fs::read_link(entry.path()).ok()?;
         let target = PathBuf::from(target.to_str()?.trim_end_matches(DELETED_SUFFIX));
-        (target.file_name()? == LOCK).then(|| target.parent().map(Path::to_path_buf)).flatten()
+        (target.file_name()? == LOCK_FILE_NAME).then(|| target.parent().map(Path::to_path_buf)).flatten()
     })
 }
 
 /// Whether both paths lead to the same directory.
-pub(super) fn is_same(one: &Path, other: &Path) -> bool {
+pub(super) fn is_same_dir(left: &Path, right: &Path) -> bool {
     let id = |path: &Path| fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
-    one == other || id(one).is_some_and(|one| id(other) == Some(one))
+    left == right || id(left).is_some_and(|left_id| id(right) == Some(left_id))
 }
 
-/// Whether an agent is running on the data directory that contains `home`. If so, our data directory is a copy of that one.
-pub(super) fn is_supervised(home: &Path) -> bool {
-    let Some(root) = home.parent().and_then(Path::parent) else { return false };
-    let Ok(lock) = File::open(root.join(crate::data_dir::LOCK)) else { return false };
+/// Whether some agent is running on the data directory that contains `home`, and so holds that directory's lock.
+///
+/// The caller asks this about a home outside this agent's data directory. If another agent is running there, the shim belongs to
+/// that agent, and this agent's data directory is only a copy.
+pub(super) fn is_used_by_an_agent(home: &Path) -> bool {
+    let Some(data_dir) = home.parent().and_then(Path::parent) else { return false };
+    let Ok(lock) = File::open(data_dir.join(crate::data_dir::LOCK)) else { return false };
     rustix::fs::flock(&lock, FlockOperation::NonBlockingLockShared).is_err()
 }
 
-/// The pid, runner key and home of each running shim of this user.
-pub(super) fn shims() -> Vec<(i32, RunnerKey, PathBuf)> {
+/// The pid, runner key and home of each running shim of this Unix user. A runner key identifies one start of a runner, and is
+/// also the name of the home.
+pub(super) fn running_shims() -> Vec<(i32, RunnerKey, PathBuf)> {
     let is_shim = |pid: &i32| {
-        Stat::read(*pid).is_some_and(|stat| stat.name.as_bytes() == PROCESS_NAME.to_bytes() && stat.alive())
+        Stat::read(*pid)
+            .is_some_and(|stat| stat.name.as_bytes() == PROCESS_NAME.to_bytes() && stat.is_alive())
     };
     let describe = |pid: i32| {
-        let home = of_shim(pid)?;
+        let home = find_for_shim(pid)?;
         let key = home.file_name()?.to_str()?.parse().ok()?;
         Some((pid, key, home))
     };
-    // `all` lists the ids of all visible processes.
-    all().into_iter().filter(is_shim).filter_map(describe).collect()
+    all_pids().into_iter().filter(is_shim).filter_map(describe).collect()
 }
 
 /// Makes the log in `dir` a symlink to the log that the shim writes in `home`.
@@ -73,29 +81,33 @@ pub(super) fn link_log(dir: &Path, home: &Path) -> io::Result<()> {
     }
     match fs::symlink_metadata(&local_log) {
         Ok(meta) if meta.is_symlink() => fs::remove_file(&local_log)?,
-        Ok(_) => fs::rename(&local_log, dir.join(COPIED_LOG))?,
+        Ok(_) => fs::rename(&local_log, dir.join(OUTDATED_LOG))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
     symlink(home_log, local_log)
 }
 
-/// Copies the log and exit record of an ended runner from its shim's home into `dir`, and returns the record. `reported` is the record
-/// if the caller already has it. Returns `None` if `dir` links to no home, or if there is no record.
+/// Copies the output log and the exit record of an ended runner from its shim's home into `dir`, and returns that record. The
+/// exit record says how the runner ended. If the caller already has it, it passes `known_record`; otherwise the record is read
+/// from the home. Returns `None` if the log in `dir` is not a symlink into a home, or if there is no record.
 ///
 /// # Errors
 /// File system errors.
-pub(super) fn import_files(dir: &Path, reported: Option<&Record>) -> io::Result<Option<Record>> {
+pub(super) fn import_files(
+    dir: &Path,
+    known_record: Option<&EpochStatus>,
+) -> io::Result<Option<EpochStatus>> {
     let local_log = log::dir(dir);
     let Ok(home_log) = fs::read_link(&local_log) else { return Ok(None) };
-    let record = match reported {
+    let record = match known_record {
         Some(record) => Some(record.clone()),
         None => home_log.parent().and_then(|home| exit::read(home).ok().flatten()),
     };
     let Some(record) = record else { return Ok(None) };
     let new_log = dir.join("log.new");
     super::adopt::remove_dir(&new_log)?;
-    let outdated_log = dir.join(COPIED_LOG);
+    let outdated_log = dir.join(OUTDATED_LOG);
     if copy_log(&home_log, &new_log).is_ok() {
         fs::remove_file(&local_log)?;
         fs::rename(&new_log, &local_log)?;
@@ -115,7 +127,7 @@ pub(super) fn import_files(dir: &Path, reported: Option<&Record>) -> io::Result<
 }
 
 fn copy_log(from: &Path, to: &Path) -> io::Result<()> {
-    let segments = log::segments(from)?;
+    let segments = log::list_segment_offsets(from)?;
     if segments.is_empty() {
         return Err(io::ErrorKind::NotFound.into());
     }
@@ -127,7 +139,7 @@ fn copy_log(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the runner of `dir` has a running shim that writes into another directory.
-pub(crate) fn lives_elsewhere(dir: &Path) -> bool {
-    shims().iter().any(|(_, _, home)| home.file_name() == dir.file_name() && !is_same(home, dir))
+/// Whether the runner that `dir` belongs to has a running shim whose home is not `dir`.
+pub(crate) fn shim_writes_elsewhere(dir: &Path) -> bool {
+    running_shims().iter().any(|(_, _, home)| home.file_name() == dir.file_name() && !is_same_dir(home, dir))
 }

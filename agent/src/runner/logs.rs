@@ -1,5 +1,8 @@
-//! Reads a runner's output from its log files, whether or not the runner is still running. The log is split into *segments*, each named
-//! by the offset of its first byte in the output. Bytes may be missing, because old segments are deleted and a full disk drops output.
+//! Reads the output of a runner (a command that the cluster runs) from its log files, whether or not the runner is still running.
+//! The files are written by the *shim*, the small process that owns the runner's terminal.
+//!
+//! The log is split into files called *segments*, each named by the offset of its first byte in the output. Bytes can be missing,
+//! because old segments are deleted and output is lost while the disk is full. Responses report missing bytes in `dropped_bytes`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,34 +14,37 @@ use tokio::sync::{mpsc, watch};
 
 use crate::shim::exit;
 use crate::shim::log::reader::{LogReader, Piece};
-use crate::shim::log::{self, segments};
+use crate::shim::log::{self, list_segment_offsets};
 use crate::shim::wire::Stream;
 
-/// The most output bytes in one message.
-const CHUNK_BYTES_MAX: usize = 32 * 1024;
+/// The maximum number of output bytes in one response.
+const RESPONSE_BYTES_MAX: usize = 32 * 1024;
 
-/// The most messages queued for a client.
-const CHUNKS_MAX: usize = 8;
+/// The maximum number of responses queued for a client.
+const QUEUED_RESPONSES_MAX: usize = 8;
 
-/// The interval at which a followed log is polled for more output. That is simpler than watching the files, and users who need output
-/// without delay attach to the terminal.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
+/// How often the log is polled for more output if the request sets `follow`. Polling is simpler than watching the files. The
+/// delay is acceptable, because users who need output at once can connect to the runner's terminal instead.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The most lines that `tail_lines` may ask for; one offset is kept in memory for each.
+/// A larger `tail_lines` is reduced to this value, because one offset is kept in memory for each line.
 const TAIL_LINES_MAX: u64 = 10_000_000;
 
-/// Streams the recorded output of the runner in `dir`: all of it, or from the line or time the request names. With `follow` it continues
-/// until `ended` turns true (or the end is recorded) and everything has been sent.
+/// Streams a runner's recorded output: all of it, or from the line or time that the request names. `dir` is the runner's
+/// directory.
+///
+/// If the request sets `follow`, the stream continues until the runner has ended and all its output has been sent. The runner has
+/// ended when `ended` becomes true, or when the files in `dir` record its end.
 #[must_use]
 pub fn read_logs(
     dir: &Path,
     request: v1::ReadLogsRequest,
     ended: Option<watch::Receiver<bool>>,
 ) -> mpsc::Receiver<io::Result<v1::ReadLogsResponse>> {
-    let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
+    let (sender, receiver) = mpsc::channel(QUEUED_RESPONSES_MAX);
     let dir = dir.to_owned();
     tokio::spawn(async move {
-        if let Err(error) = stream(dir, request, ended, &sender).await {
+        if let Err(error) = send_output(dir, request, ended, &sender).await {
             // A client that has disconnected does not need the error.
             drop(sender.send(Err(error)).await);
         }
@@ -46,7 +52,7 @@ pub fn read_logs(
     receiver
 }
 
-async fn stream(
+async fn send_output(
     dir: PathBuf,
     request: v1::ReadLogsRequest,
     ended: Option<watch::Receiver<bool>>,
@@ -54,31 +60,32 @@ async fn stream(
 ) -> io::Result<()> {
     let log_dir = log::dir(&dir);
     let follow = request.follow;
-    let mut source = blocking(move || {
+    let mut source = run_blocking(move || {
         let from = start_offset(&log_dir, &request)?;
-        Ok(Source { reader: LogReader::new(&log_dir, from), missing_reported: 0 })
+        Ok(OutputSource { reader: LogReader::new(&log_dir, from), missing_reported: 0 })
     })
     .await?;
     loop {
-        // Checked before reading, so that all output recorded before the end is certain to be read.
+        // Check for the end before reading. If the runner has already ended, this pass is certain to read all its output.
         let is_last_pass = !follow || has_ended(&dir, ended.as_ref())?;
         loop {
-            let (returned_source, chunks) = blocking(move || {
-                let chunks = source.next()?;
-                Ok((source, chunks))
+            let (returned_source, responses) = run_blocking(move || {
+                let responses = source.read_responses()?;
+                Ok((source, responses))
             })
             .await?;
             source = returned_source;
-            if chunks.is_empty() {
+            if responses.is_empty() {
                 break;
             }
-            for chunk in chunks {
-                if sender.send(Ok(chunk)).await.is_err() {
+            for response in responses {
+                if sender.send(Ok(response)).await.is_err() {
                     return Ok(());
                 }
             }
         }
-        if is_last_pass || source.reader.ended() {
+        // The reader has ended once it has read the end marker, which the shim writes after the last output.
+        if is_last_pass || source.reader.has_ended() {
             let (offset, dropped_bytes) = (source.reader.next_offset(), source.take_unreported_missing());
             if dropped_bytes > 0 {
                 let trailing_gap = v1::ReadLogsResponse { offset, dropped_bytes, ..Default::default() };
@@ -87,13 +94,15 @@ async fn stream(
             return Ok(());
         }
         tokio::select! {
-            () = tokio::time::sleep(FOLLOW_PAUSE) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = sender.closed() => return Ok(()),
         }
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
@@ -102,42 +111,45 @@ fn has_ended(dir: &Path, ended: Option<&watch::Receiver<bool>>) -> io::Result<bo
 }
 
 /// A log that is being sent.
-struct Source {
+struct OutputSource {
     reader: LogReader,
     /// The number of missing bytes that have been reported to the client.
     missing_reported: u64,
 }
 
-impl Source {
+impl OutputSource {
     /// Returns the number of missing bytes that have not been reported yet, and counts them as reported.
     fn take_unreported_missing(&mut self) -> u64 {
-        let missing = self.reader.missing();
+        let missing = self.reader.missing_bytes();
         missing - std::mem::replace(&mut self.missing_reported, missing)
     }
 
-    /// About one message's worth of the next output; empty when there is no more for now. A terminal writes in pieces of a few bytes,
-    /// and each message costs several switches between threads and processes, so pieces are batched.
-    fn next(&mut self) -> io::Result<Vec<v1::ReadLogsResponse>> {
+    /// Reads up to `RESPONSE_BYTES_MAX` bytes of further output. The result is empty if there is none for now.
+    ///
+    /// A terminal writes in pieces of a few bytes, and each response costs several switches between threads and processes.
+    /// Therefore pieces are merged into one response. A new response begins only after missing bytes, or where the output
+    /// switches between stdout and stderr.
+    fn read_responses(&mut self) -> io::Result<Vec<v1::ReadLogsResponse>> {
         // Each piece comes with the number of bytes that are missing before it.
-        let mut chunks: Vec<(Piece, u64)> = Vec::new();
-        let mut capacity = CHUNK_BYTES_MAX;
+        let mut pieces: Vec<(Piece, u64)> = Vec::new();
+        let mut capacity = RESPONSE_BYTES_MAX;
         while capacity > 0
             && let Some(piece) = self.reader.read(capacity)?
         {
             capacity -= piece.data.len();
-            let dropped = self.take_unreported_missing();
-            match chunks.last_mut() {
-                Some((last, _)) if dropped == 0 && last.stream == piece.stream => {
+            let missing = self.take_unreported_missing();
+            match pieces.last_mut() {
+                Some((last, _)) if missing == 0 && last.stream == piece.stream => {
                     last.data.extend(piece.data)
                 }
-                _ => chunks.push((piece, dropped)),
+                _ => pieces.push((piece, missing)),
             }
         }
-        Ok(chunks.into_iter().map(|(piece, dropped)| response(piece, dropped)).collect())
+        Ok(pieces.into_iter().map(|(piece, missing)| build_response(piece, missing)).collect())
     }
 }
 
-fn response(piece: Piece, dropped_bytes: u64) -> v1::ReadLogsResponse {
+fn build_response(piece: Piece, dropped_bytes: u64) -> v1::ReadLogsResponse {
     v1::ReadLogsResponse {
         offset: piece.offset,
         time_unix_ms: i64::try_from(piece.wall_ms).unwrap_or(i64::MAX),
@@ -147,7 +159,7 @@ fn response(piece: Piece, dropped_bytes: u64) -> v1::ReadLogsResponse {
     }
 }
 
-/// The offset from which to read: the later one of what `tail_lines` and `since` name.
+/// The offset at which to start reading. If the request has both `tail_lines` and `since_unix_ms`, the later offset is used.
 fn start_offset(log_dir: &Path, request: &v1::ReadLogsRequest) -> io::Result<u64> {
     let tail = match request.tail_lines {
         Some(lines) => tail_offset(log_dir, lines.min(TAIL_LINES_MAX))?,
@@ -160,58 +172,66 @@ fn start_offset(log_dir: &Path, request: &v1::ReadLogsRequest) -> io::Result<u64
     Ok(tail.max(since))
 }
 
-/// Where the last `lines` lines begin; an unfinished last line counts as one. Reads backwards by segments.
+/// The offset at which the last `lines` lines begin. An unfinished last line counts as a line. The segments are read from newest
+/// to oldest.
 fn tail_offset(log_dir: &Path, lines: u64) -> io::Result<u64> {
-    let segment_starts = segments(log_dir)?;
+    let segment_starts = list_segment_offsets(log_dir)?;
     let mut newlines: VecDeque<u64> = VecDeque::new();
     // The offset at which the output ends. It is set while the newest segment is read.
     let mut end = None;
-    for (at, first) in segment_starts.iter().enumerate().rev() {
-        let stop = segment_starts.get(at + 1).copied().unwrap_or(u64::MAX);
-        let found = newlines_between(log_dir, *first, stop, end.is_none().then_some(&mut end))?;
-        for newline in found.into_iter().rev() {
+    for (index, start) in segment_starts.iter().enumerate().rev() {
+        let next_start = segment_starts.get(index + 1).copied().unwrap_or(u64::MAX);
+        let segment_newlines =
+            newlines_in_segment(log_dir, *start, next_start, end.is_none().then_some(&mut end))?;
+        for newline in segment_newlines.into_iter().rev() {
             newlines.push_front(newline);
         }
-        // One more than requested: a line begins after the preceding newline.
+        // Finding the start of `lines` lines can take `lines + 1` newlines, because the first line begins after the preceding
+        // newline.
         if newlines.len() as u64 > lines {
             break;
         }
     }
     let end = end.unwrap_or(0);
     let has_unfinished_line = newlines.back().is_none_or(|newline| newline + 1 < end);
-    // The tail begins after this newline, counted from the end.
+    // The requested lines begin after the n-th newline from the end.
     let nth_last = if has_unfinished_line { lines } else { lines + 1 };
     let Some(nth_last) = usize::try_from(nth_last).ok().filter(|n| *n > 0) else { return Ok(end) };
-    Ok(newlines.len().checked_sub(nth_last).and_then(|at| newlines.get(at)).map_or(0, |newline| newline + 1))
+    Ok(newlines
+        .len()
+        .checked_sub(nth_last)
+        .and_then(|index| newlines.get(index))
+        .map_or(0, |newline| newline + 1))
 }
 
-/// Offsets of the newlines from `first` up to `stop`, which is one segment. `end`, if given, receives the offset after the last byte read.
-fn newlines_between(
+/// Returns the offsets of the newlines in the segment that begins at `start`. The next segment begins at `next_start`. The caller
+/// passes `output_end` only for the newest segment. It is then set to the offset after the last byte read.
+fn newlines_in_segment(
     log_dir: &Path,
-    first: u64,
-    stop: u64,
-    end: Option<&mut Option<u64>>,
+    start: u64,
+    next_start: u64,
+    output_end: Option<&mut Option<u64>>,
 ) -> io::Result<Vec<u64>> {
-    let mut reader = LogReader::new(log_dir, first);
-    let mut found = Vec::new();
-    while reader.next_offset() < stop {
-        let Some(piece) = reader.read(CHUNK_BYTES_MAX)? else { break };
+    let mut reader = LogReader::new(log_dir, start);
+    let mut segment_newlines = Vec::new();
+    while reader.next_offset() < next_start {
+        let Some(piece) = reader.read(RESPONSE_BYTES_MAX)? else { break };
         let offsets = piece.data.iter().zip(piece.offset..).filter(|(byte, _)| **byte == b'\n');
-        found.extend(offsets.map(|(_, offset)| offset).filter(|offset| *offset < stop));
+        segment_newlines.extend(offsets.map(|(_, offset)| offset).filter(|offset| *offset < next_start));
     }
-    if let Some(end) = end {
-        *end = Some(reader.next_offset());
+    if let Some(output_end) = output_end {
+        *output_end = Some(reader.next_offset());
     }
-    Ok(found)
+    Ok(segment_newlines)
 }
 
 /// The offset of the first output written at `since` (milliseconds since the Unix epoch) or later.
 fn since_offset(log_dir: &Path, since: u64) -> io::Result<u64> {
     let mut reader = LogReader::new(log_dir, 0);
-    // Start after the last older piece, not at the first newer one. Output that is missing between them may be in the requested range,
-    // so it must be reported.
+    // Return the end of the last piece before `since`, not the start of the next piece. If output is missing between the two, it
+    // might have been written after `since`, so the client must be told about the gap.
     let mut older_end = 0;
-    while let Some(piece) = reader.read(CHUNK_BYTES_MAX)? {
+    while let Some(piece) = reader.read(RESPONSE_BYTES_MAX)? {
         if piece.wall_ms >= since {
             return Ok(older_end);
         }
@@ -231,9 +251,9 @@ mod tests {
         let limits = Limits { segment_bytes: 64, segments: 1000 };
         let mut log = LogWriter::open(&log::dir(dir.path()), limits).unwrap();
         for piece in text.as_bytes().chunks(7) {
-            log.output(kind::OUT, piece);
+            log.record_output(kind::OUT, piece);
         }
-        log.end_of_output();
+        log.record_end();
         dir
     }
 
@@ -244,16 +264,20 @@ mod tests {
     }
 
     #[test]
-    fn tails_agree_with_the_text() {
+    fn tail_offset_finds_the_last_lines() {
         let text: String = (0..50).map(|n| format!("line {n}\n")).collect();
         for lines in 0..=60u64 {
             let all: Vec<&str> = text.split_inclusive('\n').collect();
             let skip = all.len().saturating_sub(usize::try_from(lines).unwrap());
             assert_eq!(tail(&text, lines), all[skip..].concat(), "{lines} lines");
-            let open = format!("{text}unfinished");
-            let all: Vec<&str> = open.split_inclusive('\n').collect();
+            let unfinished = format!("{text}unfinished");
+            let all: Vec<&str> = unfinished.split_inclusive('\n').collect();
             let skip = all.len().saturating_sub(usize::try_from(lines).unwrap());
-            assert_eq!(tail(&open, lines), all[skip..].concat(), "{lines} lines, the last one open");
+            assert_eq!(
+                tail(&unfinished, lines),
+                all[skip..].concat(),
+                "{lines} lines, the last one unfinished"
+            );
         }
         assert_eq!(tail("", 5), "");
     }
@@ -264,13 +288,13 @@ mod tests {
         let dir = log_with(&text);
         for follow in [false, true] {
             let request = v1::ReadLogsRequest { follow, ..Default::default() };
-            let mut chunks = read_logs(dir.path(), request, None);
+            let mut responses = read_logs(dir.path(), request, None);
             let mut seen = Vec::new();
-            while let Some(chunk) = chunks.recv().await {
-                let chunk = chunk.unwrap();
-                assert_eq!(chunk.offset, seen.len() as u64);
-                assert!(seen.is_empty(), "small pieces travel together");
-                seen.extend(chunk.data);
+            while let Some(response) = responses.recv().await {
+                let response = response.unwrap();
+                assert_eq!(response.offset, seen.len() as u64);
+                assert!(seen.is_empty(), "small pieces should be merged into one response");
+                seen.extend(response.data);
             }
             assert_eq!(String::from_utf8(seen).unwrap(), text);
         }
@@ -285,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_rotated_away_after_the_since_time_is_reported_as_dropped() {
+    async fn deleted_output_that_is_newer_than_the_since_time_is_reported_as_dropped() {
         let dir = log_with(&"line\n".repeat(100));
         let log_dir = log::dir(dir.path());
         std::fs::remove_file(log::segment_path(&log_dir, 0)).unwrap();

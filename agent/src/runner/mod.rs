@@ -1,30 +1,33 @@
-//! The agent's side of its shims. A *shim* is the process that owns one runner's terminal and outlives the agent. This module starts
-//! shims, *adopts* (takes over) those of an earlier agent process, sends them requests, and reads their logs.
+//! How the host agent, the daemon on each host, manages its runners. A *runner* is a command that the cluster runs. Each runner
+//! has a *shim*, a process that owns the runner's terminal and keeps running when the agent exits. This module starts shims,
+//! *adopts* (takes over) the shims that an earlier agent process started, sends requests to shims, and reads the runners' output
+//! logs.
 //!
-//! A runner's directory is the source of truth about the runner. All state here is also in that directory or in the shim, so an agent that dies
-//! loses nothing.
+//! Each runner has a directory on disk, which is the source of truth about it. Everything that this module keeps in memory is
+//! also in that directory or in the shim, so nothing is lost when the agent dies.
 
 mod adopt;
-mod attach;
-mod client;
+mod attach; // Connects a client to a runner's terminal.
+mod client; // Sends requests to a shim.
 mod dead_shim;
 mod environment;
-mod freeze;
-mod home;
-mod host;
+mod freeze; // Suspends and resumes the processes of a runner.
+mod home; // Finds the directory in which a running shim writes its files.
+mod host; // Detects how this host can limit and kill the processes of a runner.
 mod launch;
 mod logs;
-mod stray;
-mod sweep;
-mod unresponsive;
-mod zygote;
+mod stray; // Finds running shims whose directory is missing.
+mod sweep; // Kills the processes that a dead shim has left behind.
+mod unresponsive; // Handles shims that are running but cannot be reached.
+mod zygote; // Starts the helper process that forks new shims.
 
 pub use adopt::{AdoptError, Adoption, remove_dir, store_exit_record};
 pub use attach::Attachment;
 pub use client::{Client, ClientError};
 pub use dead_shim::DeadShim;
 pub(crate) use environment::{base_environment, search_path};
-pub(crate) use home::lives_elsewhere;
-pub use host::{FencePreference, Host};
+pub(crate) use home::shim_writes_elsewhere;
+// A *fence* is the mechanism, such as a cgroup, by which all processes of a runner are killed together.
+pub use host::{FencePreference, HostCapabilities};
 pub use launch::{Launcher, StartError, StartSpec};
 pub use logs::read_logs;

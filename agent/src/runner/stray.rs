@@ -1,8 +1,12 @@
-//! Finds running shims of this host that have no directory in the agent's data directory. That happens when the data directory is
-//! restored from a backup. Each such shim gets a directory again, so that the agent can take it over like any other.
+//! Finds running shims of which the host agent (the daemon on this host) has no record. A *shim* is the process that owns the
+//! terminal of one *runner* (a command that the cluster runs), and outlives the agent.
 //!
-//! A *shim* is the process that owns one runner's terminal and outlives the agent. Its *home* is the directory in which it was started
-//! and still writes its files. Its *identity file* records its pid, its socket and its child process.
+//! The agent's record of a shim is the *identity file* in the runner's directory under `runners_dir`. That file holds the shim's
+//! pid, socket and child process. It can be missing after the agent's data directory was restored from a backup. This module
+//! writes it again, so that the agent can supervise the shim like any other.
+//!
+//! A shim's *home* is the directory in which it was started and still writes its files. Normally that is the runner's directory.
+//! The two differ if the data directory has since been moved or replaced.
 
 use std::io;
 use std::path::Path;
@@ -16,44 +20,48 @@ use crate::shim::fence::descendants::{Stat, descendants};
 use crate::shim::identity::Identity;
 
 impl Launcher {
-    /// Writes an identity file under the directory `runners` for every running shim of this host that has none. A shim for which that
-    /// fails keeps running.
-    pub fn recover_stray_shims(&self, runners: &Path) {
-        for (pid, key, home) in home::shims() {
-            let dir = runners.join(key.to_string());
-            let is_in_place = home::is_same(&home, &dir) && matches!(Identity::read(&dir), Ok(Some(_)));
-            if is_in_place || matches!(Identity::read(&dir), Ok(Some(identity)) if identity.pid == pid) {
+    /// Writes an identity file under `runners_dir` for every running shim of this agent that has none there. If that fails, the
+    /// shim is left running.
+    pub fn recover_stray_shims(&self, runners_dir: &Path) {
+        for (pid, key, home) in home::running_shims() {
+            // `key` identifies one start of a runner, and is the name of the runner's directory.
+            let dir = runners_dir.join(key.to_string());
+            // The agent already has a record of the shim in two cases: `dir` is the shim's home and holds any identity file, or
+            // `dir` holds an identity file with the shim's pid.
+            let has_file_at_home =
+                home::is_same_dir(&home, &dir) && matches!(Identity::read(&dir), Ok(Some(_)));
+            if has_file_at_home || matches!(Identity::read(&dir), Ok(Some(identity)) if identity.pid == pid) {
                 continue;
             }
-            let Some(identity) = self.identify(pid, &key, &home, runners) else { continue };
+            let Some(identity) = self.read_identity(pid, &key, &home, runners_dir) else { continue };
             match write_identity(&dir, &identity) {
-                Ok(()) => info!(runner = %key, pid, "the shim is running, but its directory was missing"),
+                Ok(()) => info!(runner = %key, pid, "wrote the missing identity file of a running shim"),
                 Err(error) => {
-                    warn!(runner = %key, pid, %error, "the shim is running, but cannot be recorded")
+                    warn!(runner = %key, pid, %error, "the shim is running, but its identity file cannot be written")
                 }
             }
         }
     }
 
-    /// The shim's identity, if it belongs to this agent. The same user may run other agents with shims of their own.
-    fn identify(&self, pid: i32, key: &RunnerKey, home: &Path, runners: &Path) -> Option<Identity> {
-        let socket = self.socket(&key.to_string());
+    /// The shim's identity, if the shim belongs to this agent. The same Unix user might run other agents with shims of their own.
+    fn read_identity(&self, pid: i32, key: &RunnerKey, home: &Path, runners_dir: &Path) -> Option<Identity> {
+        let socket = self.socket_path(&key.to_string());
         if let Ok(Some(identity)) = Identity::read(home) {
             return (identity.pid == pid && identity.socket == socket).then_some(identity);
         }
         // The home has no readable identity file, so the identity is rebuilt from /proc.
-        let is_ours = home.parent() == Some(runners);
+        let is_in_our_data_dir = home.parent() == Some(runners_dir);
+        // A process's start time, in clock ticks since boot, tells it apart from a later process with the same pid.
         let start_ticks = |pid| Stat::read(pid).map_or(0, |stat| stat.start_ticks);
         let child = descendants(pid).first().copied().unwrap_or(0);
-        is_ours.then(|| Identity {
+        is_in_our_data_dir.then(|| Identity {
             pid,
             start_ticks: start_ticks(pid),
             child,
             child_ticks: start_ticks(child),
             socket,
-            // The leaf is the runner's own cgroup directory.
-            cgroup: self.host().leaf(&key.to_string()).unwrap_or_default(),
-            ..Identity::unknown(key, self.boot_id())
+            cgroup: self.host_capabilities().runner_cgroup(&key.to_string()).unwrap_or_default(),
+            ..Identity::placeholder(key, self.boot_id())
         })
     }
 }

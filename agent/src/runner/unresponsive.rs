@@ -1,6 +1,8 @@
-//! Handles a shim that is running but unreachable: it was suspended, it speaks another release's protocol, or its sockets were removed.
-//! A *shim* is the process that owns one runner's terminal and outlives the agent. The runner keeps running and is reported as running.
-//! A stop request ends it through signals.
+//! Handles a shim that is running but unreachable. A *runner* is a command that the cluster runs. Its *shim* is the process
+//! that owns the runner's terminal, and that keeps running when the host agent (this daemon) restarts.
+//!
+//! A shim is unreachable if it was suspended, if it speaks another release's protocol, or if its sockets were removed. The
+//! runner then keeps running and is reported as running. To stop such a runner, the host agent sends a signal to the shim.
 
 use std::io;
 use std::path::Path;
@@ -12,18 +14,20 @@ use super::launch::Launcher;
 use super::sweep::signal_process;
 use crate::shim::identity::Identity;
 
-/// A shim numbers its reports about a runner: revision 1 is `starting`, and this one is `running`.
-const REV_RUNNING: u64 = 2;
+/// The revision of a `running` report. A shim numbers its reports about a runner: revision 1 says `starting`, and revision 2
+/// says `running`.
+const RUNNING_REVISION: u64 = 2;
 
-/// Builds a `running` report from the shim's identity file, which describes the shim and its runner.
-pub(super) fn observation(identity: &Identity) -> v1::Observation {
+/// Builds a report that the runner is running. `identity` is what the shim has recorded on disk about itself and its runner.
+pub(super) fn build_running_report(identity: &Identity) -> v1::Observation {
     v1::Observation {
         runner: identity.runner.clone(),
+        // The epoch identifies this start of the runner. It consists of these two numbers.
         epoch: Some(v1::Epoch { incarnation: identity.incarnation, index: identity.index }),
-        rev: REV_RUNNING,
+        rev: RUNNING_REVISION,
         state: v1::RunnerState::Running.into(),
         pid: u32::try_from(identity.child).unwrap_or(0),
-        // The mechanism that contains the runner's processes, such as a cgroup.
+        // `fence` names the mechanism, such as a cgroup, that keeps the runner's processes together so that all can be killed.
         fence: identity.fence.clone(),
         started_at_unix_ms: identity.started_at_unix_ms,
         ..Default::default()
@@ -31,16 +35,19 @@ pub(super) fn observation(identity: &Identity) -> v1::Observation {
 }
 
 impl Launcher {
-    /// Ends the runner in `dir` without using its shim's socket. SIGTERM makes the shim stop the runner gracefully; with `force` the
-    /// shim is killed, and the runner's processes with it. Returns false when no shim is running. A later [`Launcher::adopt`]
-    /// finds out how the runner ended.
+    /// Ends the runner whose directory is `dir`, without using its shim's socket. Normally this sends SIGTERM, which makes the
+    /// shim stop the runner gracefully. With `force` it sends SIGKILL, and the runner's processes die with the shim. Returns
+    /// false if no shim is running. To find out how the runner ended, call [`Launcher::adopt`] afterwards, which inspects the
+    /// directory.
     ///
     /// # Errors
-    /// When the directory cannot be read.
+    /// Fails if the directory cannot be read.
     pub fn signal_shim(&self, dir: &Path, force: bool) -> io::Result<bool> {
+        // A shim that was started before the last reboot cannot be running.
         let identity = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id());
         let signal = if force { Signal::KILL } else { Signal::TERM };
-        // The start time keeps the signal from reaching another process that has reused the shim's pid.
+        // `start_ticks` is the shim's start time. Checking it keeps the signal from reaching another process that has reused
+        // the pid.
         Ok(identity.is_some_and(|identity| signal_process(identity.pid, identity.start_ticks, signal)))
     }
 }

@@ -1,6 +1,8 @@
-//! Starts the agent's zygote (see `shim::zygote`) when it is first needed, and again when it has died. The *zygote* is
-//! a small process that forks shims, which is faster than executing the binary again. A *shim* is the process that owns one runner's
-//! terminal and outlives the agent.
+//! Starts the zygote when it is first needed, and again after it has died. The zygote's own code is in `shim::zygote`.
+//!
+//! The *agent* here is the host agent, Stratavore's daemon on a host. It runs commands for the cluster, which are called
+//! *runners*. Each runner has a *shim*, a process that owns the runner's terminal and keeps running if the agent exits. The
+//! *zygote* is a small process that forks shims, which is faster than executing the agent's binary for each shim.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -18,36 +20,39 @@ use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
 use tracing::warn;
 
-use super::host::Host;
+use super::host::HostCapabilities;
 use crate::shim::identity::COMMAND_NAME;
-use crate::shim::zygote::{ARGUMENT, title};
+use crate::shim::zygote::{SUBCOMMAND, padded_socket_argument};
 
-/// File name of the socket on which the zygote takes start requests. It is in the same directory as the shims' sockets.
+/// The file name of the socket on which the zygote accepts requests to fork a shim. It is in the directory of the shims' sockets.
 const SOCKET: &str = "zygote.sock";
 
-/// systemd starts a process within milliseconds; this timeout allows for a host that is still booting.
+/// How long to wait for systemd to start the zygote. That normally takes milliseconds, but the host might still be booting.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A systemd socket unit that starts one zygote, in a service of its own, for each connection.
+/// The settings for running the zygote as a systemd service.
 #[derive(Debug, Clone)]
 pub(super) struct Service {
+    /// The path of a socket on which systemd listens. For each connection, systemd starts one zygote in a new service.
     pub(super) socket: PathBuf,
-    /// Tells the agents of one host apart.
+    /// A name that distinguishes this agent from other agents on the same machine. It is used to name the runners' cgroups.
     pub(super) scope: String,
 }
 
-/// A running zygote. Both variants hold its stdin open; the zygote exits when that closes, so it ends with the agent.
+/// A running zygote. In both variants, the agent holds the other end of the zygote's stdin. The zygote exits when its stdin is
+/// closed, so it ends when the agent ends.
 #[derive(Debug)]
-enum Running {
+enum RunningZygote {
     Child(Child),
+    /// The connection to [`Service::socket`], which systemd has made the zygote's stdin.
     Service(BufReader<UnixStream>),
 }
 
-impl Running {
+impl RunningZygote {
     fn is_alive(&mut self) -> bool {
         match self {
             Self::Child(child) => matches!(child.try_wait(), Ok(None)),
-            // The zygote sends nothing more; the end of the stream means that it has exited.
+            // The zygote sends nothing after its pid, so a read would block for as long as the zygote is alive.
             Self::Service(stream) => stream
                 .get_ref()
                 .try_read(&mut [0])
@@ -59,41 +64,50 @@ impl Running {
 /// The agent's handle to its zygote.
 #[derive(Debug)]
 pub(super) struct Zygote {
-    /// The socket on which the zygote takes start requests.
+    /// The socket on which the zygote accepts requests to fork a shim.
     socket: PathBuf,
     /// If set, systemd is asked to start the zygote. Otherwise it is a child process of the agent.
     service: Option<Service>,
     /// The cgroups and resource limits that are available where the zygote runs.
-    host: RwLock<Arc<Host>>,
-    running: Mutex<Option<Running>>,
+    capabilities: RwLock<Arc<HostCapabilities>>,
+    running: Mutex<Option<RunningZygote>>,
 }
 
 impl Zygote {
-    /// Prepares a zygote whose socket will be in the directory `sockets`; it is not started yet.
-    pub(super) fn new(sockets: &Path, host: Arc<Host>, service: Option<Service>) -> Self {
-        Self { socket: sockets.join(SOCKET), service, host: RwLock::new(host), running: Mutex::new(None) }
+    /// Creates the handle without starting the zygote. The zygote's socket will be in `socket_dir`.
+    pub(super) fn new(
+        socket_dir: &Path,
+        capabilities: Arc<HostCapabilities>,
+        service: Option<Service>,
+    ) -> Self {
+        Self {
+            socket: socket_dir.join(SOCKET),
+            service,
+            capabilities: RwLock::new(capabilities),
+            running: Mutex::new(None),
+        }
     }
 
     /// The host's capabilities as seen by the shims that the zygote forks.
-    pub(super) fn host(&self) -> Arc<Host> {
-        Arc::clone(&self.host.read().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn host_capabilities(&self) -> Arc<HostCapabilities> {
+        Arc::clone(&self.capabilities.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(super) fn service(&self) -> Option<Service> {
         self.service.clone()
     }
 
-    /// A connection for one start. `None` when no zygote is available, or when more starts wait for it than its socket's backlog holds:
-    /// the caller then spawns the shim itself.
-    pub(super) async fn connect(&self, program: &Path) -> Option<UnixStream> {
+    /// Returns a connection on which the caller can request one shim. Starts the zygote first if necessary. Returns `None` if the
+    /// zygote cannot be started, or if its socket's backlog is full. The caller then spawns the shim itself.
+    pub(super) async fn connect(&self, agent_binary: &Path) -> Option<UnixStream> {
         let mut running = self.running.lock().await;
         // Even a live zygote is replaced if its socket is gone, as happens when the socket directory is removed.
-        if !running.as_mut().is_some_and(Running::is_alive) || !self.socket.exists() {
+        if !running.as_mut().is_some_and(RunningZygote::is_alive) || !self.socket.exists() {
             *running = None;
-            match self.start(program).await {
+            match self.start(agent_binary).await {
                 Ok(started) => *running = Some(started),
                 Err(error) => {
-                    warn!(%error, "no zygote can be started; shims are spawned one by one, which is slower");
+                    warn!(%error, "cannot start the zygote; each shim is spawned as a new program instead, which is slower");
                     return None;
                 }
             }
@@ -101,49 +115,52 @@ impl Zygote {
         UnixStream::connect(&self.socket).await.ok()
     }
 
-    async fn start(&self, program: &Path) -> io::Result<Running> {
-        if let Some(sockets) = self.socket.parent() {
-            // The directory is under `XDG_RUNTIME_DIR`, which is emptied when the user logs out.
-            DirBuilder::new().recursive(true).mode(0o700).create(sockets)?;
+    async fn start(&self, agent_binary: &Path) -> io::Result<RunningZygote> {
+        if let Some(socket_dir) = self.socket.parent() {
+            // The directory might have to be created again, because it is under `XDG_RUNTIME_DIR`, which is emptied when the user
+            // logs out.
+            DirBuilder::new().recursive(true).mode(0o700).create(socket_dir)?;
         }
         if let Some(service) = &self.service {
             match tokio::time::timeout(SERVICE_TIMEOUT, self.start_service(service)).await {
                 Ok(Ok(running)) => return Ok(running),
                 Ok(Err(error)) => {
-                    warn!(%error, socket = %service.socket.display(), "systemd did not start the service for runners; they run without limits");
+                    warn!(%error, socket = %service.socket.display(), "systemd did not start the zygote; runners run without resource limits");
                 }
                 Err(_) => {
-                    warn!("systemd did not start the service for runners in time; they run without limits")
+                    warn!("systemd did not start the zygote in time; runners run without resource limits")
                 }
             }
         }
-        self.spawn(program)
+        self.spawn_child(agent_binary)
     }
 
-    /// Asks systemd to start the zygote, in a control group in which limits can be set.
-    async fn start_service(&self, service: &Service) -> io::Result<Running> {
+    /// Asks systemd to start the zygote in a cgroup that allows resource limits for runners.
+    async fn start_service(&self, service: &Service) -> io::Result<RunningZygote> {
         let mut stream = BufReader::new(UnixStream::connect(&service.socket).await?);
         // The agent sends the path of the socket to listen on, and the zygote answers with its pid.
         stream.write_all(format!("{}\n", self.socket.display()).as_bytes()).await?;
         let mut line = String::new();
         stream.read_line(&mut line).await?;
-        let pid = line
-            .trim_end()
-            .parse()
-            .map_err(|_| io::Error::other("the service exited at once; see its log"))?;
-        *self.host.write().unwrap_or_else(PoisonError::into_inner) =
-            Arc::new(Host::delegated(&service.scope, pid));
-        Ok(Running::Service(stream))
+        let pid = line.trim_end().parse().map_err(|_| {
+            io::Error::other("the zygote's service exited immediately; see the systemd journal")
+        })?;
+        // Shims now start in the cgroup that systemd has delegated to the zygote, so determine the capabilities for that cgroup.
+        *self.capabilities.write().unwrap_or_else(PoisonError::into_inner) =
+            Arc::new(HostCapabilities::prepare_in_runner_service(&service.scope, pid));
+        Ok(RunningZygote::Service(stream))
     }
 
-    /// Starts the zygote as a child process. Its socket is bound first, so a start request need not wait for the process.
-    fn spawn(&self, program: &Path) -> io::Result<Running> {
+    /// Starts the zygote as a child process. The agent binds the zygote's socket first, so callers can connect before the zygote
+    /// is ready.
+    fn spawn_child(&self, agent_binary: &Path) -> io::Result<RunningZygote> {
         // Only this agent uses the directory, so an existing socket of that name is stale.
         drop(std::fs::remove_file(&self.socket));
         let listener = UnixListener::bind(&self.socket)?;
-        let child = Command::new(program)
+        let child = Command::new(agent_binary)
             .arg0(COMMAND_NAME)
-            .args([ARGUMENT, &title(&self.socket)])
+            // The padding leaves room for each forked shim to overwrite the command line that it inherits.
+            .args([SUBCOMMAND, &padded_socket_argument(&self.socket)])
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::piped())
@@ -151,7 +168,7 @@ impl Zygote {
             .stdout(Stdio::from(OwnedFd::from(listener)))
             .stderr(Stdio::null())
             .spawn()?;
-        Ok(Running::Child(child))
+        Ok(RunningZygote::Child(child))
     }
 }
 

@@ -1,10 +1,15 @@
-//! Takes, stores and restores the checkpoints of a session. A checkpoint is a snapshot of the session's work tree. Its content is
-//! in packs (files of git objects), which a local repository, the *vault*, creates. The packs are uploaded through a [`Gateway`] to
-//! the *store* on the nodes. A `shared` pack holds committed history, and belongs to all sessions of the project.
+//! Takes, stores and restores the checkpoints of a session. A *session* is one conversation of a coding agent, with its files
+//! (the *work tree*). A *turn* is one message and all that the coding agent does in response. A *checkpoint* is a snapshot of the
+//! work tree.
 //!
-//! Each start of a session has a *journal*, an append-only log in which a [`Mark`] records a checkpoint. The order of writes ensures
-//! that nothing refers to missing data: first the packs, then the mark that names them, then the session's row in the cluster's state.
-//! That is rule S6 in docs/protocol.md.
+//! A checkpoint's content is in *packs* (files of git objects), which are created by a local repository, the *vault*. The host
+//! agent (this daemon) uploads them to the *store*, where the cluster's nodes keep sessions. A [`GatewayClient`] makes the calls
+//! to the nodes. A `shared` pack holds the repository's commit history, and belongs to all sessions of the project.
+//!
+//! A *run* is one start of a session, and is identified by its *epoch*. Each run has a *journal*, an append-only log of
+//! the conversation, in which a [`CheckpointRecord`] records a checkpoint. The order of writes ensures that nothing refers to
+//! missing data: first the packs, then the record that names them, then the session's summary in the cluster's replicated state
+//! (rule S6 in docs/protocol.md).
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -12,159 +17,183 @@ use std::path::Path;
 use std::sync::Arc;
 
 use stratavore_checkpoint::{Checkpoint, Pack, Vault};
-use stratavore_journal::conversation::{self, is_of_turn};
+use stratavore_journal::conversation::{self, covers_turn};
 use stratavore_journal::trees::Trees;
-use stratavore_journal::{Mark, Point, Record, Why, names, remote};
+use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::v1::LendStream;
 use stratavore_proto::v1::store_request::Verb;
 
 use super::owner::{Access, CheckpointSource};
 use super::{
-    Error, Gateway, Owner, RunPlan, SessionDir, SessionRun, Sessions, blocking, journal, locked, now_ms,
-    session_dir,
+    Error, GatewayClient, Owner, RunPlan, SessionDir, SessionRun, Sessions, journal, lock_ignoring_poison,
+    now_ms, run_blocking, session_dir,
 };
 
-/// Only the agent's own vault exchanges packs with the store. A session that is isolated under a Unix account has a separate vault,
-/// so its packs are copied between the two. `self.owner` accesses files as that account, if there is one. All these methods block.
+/// An *isolated* session runs under a separate Unix account, and has a second vault, which that account owns. Only the host
+/// agent's vault exchanges packs with the store, so packs are copied between the two vaults. `self.owner` accesses files as that
+/// account, if there is one. All these methods block.
 impl SessionDir {
-    fn agent_vault(&self) -> Result<Vault, Error> {
-        Ok(Vault::open(&self.for_account(None).vault())?)
+    fn open_host_vault(&self) -> Result<Vault, Error> {
+        Ok(Vault::open(&self.for_account(None).vault_dir())?)
     }
 
-    /// Moves new packs from the account's vault, if there is one, to the agent's vault, and returns the agent's vault.
+    /// Moves new packs from the account's vault, if there is one, to the host agent's vault. Returns the host agent's vault.
     fn export_packs(&self, packs: &[Pack]) -> Result<Vault, Error> {
-        let agent_vault = self.agent_vault()?;
+        let host_vault = self.open_host_vault()?;
         if self.owner.account().is_some() {
             let copied = packs.iter().try_for_each(|pack| {
                 let from =
-                    self.owner.open(&self.owner.pack_path(self.vault(), pack.clone())?, Access::Read)?;
-                io::copy(&mut from.take(pack.bytes), &mut File::create(agent_vault.pack_path(pack))?)
-                    .map(drop)
+                    self.owner.open(&self.owner.pack_path(self.vault_dir(), pack.clone())?, Access::Read)?;
+                io::copy(&mut from.take(pack.bytes), &mut File::create(host_vault.pack_path(pack))?).map(drop)
             });
-            self.owner.remove_packs(self.vault(), packs.to_vec())?;
+            self.owner.remove_packs(self.vault_dir(), packs.to_vec())?;
             copied.inspect_err(|_| {
-                packs.iter().for_each(|pack| drop(fs::remove_file(agent_vault.pack_path(pack))))
+                packs.iter().for_each(|pack| drop(fs::remove_file(host_vault.pack_path(pack))))
             })?;
         }
-        Ok(agent_vault)
+        Ok(host_vault)
     }
 
-    /// Moves fetched packs into the account's vault.
-    fn import_packs(&self, agent_vault: &Vault, packs: &[Pack]) -> Result<(), Error> {
+    /// Moves downloaded packs from the host agent's vault to the account's vault, if there is one.
+    fn import_packs(&self, host_vault: &Vault, packs: &[Pack]) -> Result<(), Error> {
         for pack in packs.iter().filter(|_| self.owner.account().is_some()) {
             let mut to =
-                self.owner.open(&self.owner.pack_path(self.vault(), pack.clone())?, Access::Replace)?;
-            io::copy(&mut File::open(agent_vault.pack_path(pack))?, &mut to)?;
-            fs::remove_file(agent_vault.pack_path(pack))?;
+                self.owner.open(&self.owner.pack_path(self.vault_dir(), pack.clone())?, Access::Replace)?;
+            io::copy(&mut File::open(host_vault.pack_path(pack))?, &mut to)?;
+            fs::remove_file(host_vault.pack_path(pack))?;
         }
         Ok(())
     }
 }
 
 impl Sessions {
-    /// Refuses a directory that contains the home directory or the host's keys, because a checkpoint of it would copy credentials.
-    pub(super) fn check_tree(&self, tree: &Path) -> Result<(), Error> {
-        let real = tree.canonicalize()?;
-        let private_dirs = std::env::home_dir().into_iter().chain([self.registry.dir().pki()]);
-        if private_dirs.filter_map(|dir| dir.canonicalize().ok()).any(|dir| dir.starts_with(&real)) {
-            let why = "holds a home directory or the host's keys, so its files are not copied; give the project a directory of its own";
-            return Err(Error::Failed(format!("{} {why}", tree.display())));
+    /// Fails if `tree` contains the host agent's home directory or the host's private keys, because a checkpoint of `tree` would
+    /// copy credentials.
+    pub(super) fn check_excludes_credentials(&self, tree: &Path) -> Result<(), Error> {
+        let canonical_tree = tree.canonicalize()?;
+        let private_dirs = std::env::home_dir().into_iter().chain([self.registry.data_dir().pki()]);
+        if private_dirs.filter_map(|dir| dir.canonicalize().ok()).any(|dir| dir.starts_with(&canonical_tree))
+        {
+            let problem = "holds a home directory or the host's keys, so its files are not copied; \
+                give the project a directory of its own";
+            return Err(Error::Failed(format!("{} {problem}", tree.display())));
         }
         Ok(())
     }
 
-    /// Takes a checkpoint and uploads its packs. Returns `None` if nothing has changed. `trees` names the session and the
-    /// project under which the store keeps the packs.
-    async fn store(
+    /// Takes a checkpoint and uploads its packs. Returns `None` if nothing has changed. `location` names the session (`scope`)
+    /// and the project under which the store keeps the packs.
+    async fn take_and_upload(
         &self,
-        gateway: &Gateway,
-        (session_dir, trees): (&SessionDir, Trees<'_>),
+        gateway: &GatewayClient,
+        (session_dir, location): (&SessionDir, Trees<'_>),
         checkpoint_source: CheckpointSource,
     ) -> Result<Option<Checkpoint>, Error> {
-        self.check_tree(&checkpoint_source.tree)?;
-        // Without the lock, sessions that start together would each upload the repository's history, which a project needs only
-        // once.
-        let project_lock = self.lock_of(&format!("{}{}", names::PROJECT, trees.project));
+        self.check_excludes_credentials(&checkpoint_source.tree)?;
+        // A session's first checkpoint (one without a `base`) includes the commit history, unless the store already has it.
+        // `histories` lists what the store has. Without the lock, sessions that start together would each upload the history.
+        let project_lock = self.lock_of(&format!("{}{}", names::PROJECT, location.project));
         let (_history_guard, histories) = match checkpoint_source.base {
-            None => (Some(project_lock.lock().await), trees.histories(gateway).await?),
+            None => (Some(project_lock.lock().await), location.histories(gateway).await?),
             Some(_) => (None, Vec::new()),
         };
-        let (session_dir, status_writer) = (session_dir.clone(), gateway.status_writer.for_job());
-        let (vault, taken) = self
+        // The status writer shows progress to the user who is waiting. `run_tree_job` runs blocking work on a whole work tree,
+        // and limits how many such jobs run at once.
+        let (session_dir, status_writer) =
+            (session_dir.clone(), gateway.status_writer.clone_for_file_operation());
+        let (vault, new_checkpoint) = self
             .run_tree_job(move || {
-                let taken = session_dir.owner.take(checkpoint_source, histories, status_writer)?;
-                Ok((session_dir.export_packs(taken.as_ref().map_or(&[], |taken| &taken.new_packs))?, taken))
+                let new_checkpoint = session_dir.owner.take(checkpoint_source, histories, status_writer)?;
+                let vault =
+                    session_dir.export_packs(new_checkpoint.as_ref().map_or(&[], |new| &new.new_packs))?;
+                Ok((vault, new_checkpoint))
             })
             .await?;
-        let Some(mut taken) = taken else { return Ok(None) };
-        // A tree that returns to an earlier state gives the same pack again, but the store never accepts a discarded name again. So
-        // the time becomes part of the name, through the field `copy`.
-        for new in taken.new_packs.iter_mut().filter(|pack| !pack.shared) {
+        let Some(mut new_checkpoint) = new_checkpoint else { return Ok(None) };
+        // A work tree that returns to an earlier state produces a pack with the same name again, but the store rejects the name
+        // of a pack that was once discarded. To make the name unique, set its suffix (`copy`) to the current time.
+        for new_pack in new_checkpoint.new_packs.iter_mut().filter(|pack| !pack.shared) {
             let copy = now_ms();
-            taken.checkpoint.packs.iter_mut().filter(|pack| *pack == new).for_each(|pack| pack.copy = copy);
-            new.copy = copy;
+            new_checkpoint
+                .checkpoint
+                .packs
+                .iter_mut()
+                .filter(|pack| *pack == new_pack)
+                .for_each(|pack| pack.copy = copy);
+            new_pack.copy = copy;
         }
-        if let Err(error) = trees.send(gateway, &vault, &taken).await {
-            // Nothing will ever reference the packs that were uploaded, so discard them. Their names need no project, as none is shared.
-            for key in taken
+        if let Err(error) = location.send(gateway, &vault, &new_checkpoint).await {
+            // Nothing will ever refer to this session's uploaded packs, so discard them. The project argument of `names::pack` is
+            // empty because only shared packs use it.
+            for key in new_checkpoint
                 .new_packs
                 .iter()
                 .filter(|pack| !pack.shared)
-                .map(|pack| names::pack(trees.scope, "", pack))
+                .map(|pack| names::pack(location.scope, "", pack))
                 .collect::<Vec<_>>()
             {
                 if remote::list(gateway, &key).await.is_ok_and(|uploaded| !uploaded.is_empty()) {
-                    remote::ask(gateway, &key, 0, Verb::Discard(true)).await.ok();
+                    remote::call_store(gateway, &key, 0, Verb::Discard(true)).await.ok();
                 }
             }
             return Err(error);
         }
-        Ok(Some(taken.checkpoint))
+        Ok(Some(new_checkpoint.checkpoint))
     }
 
-    /// *Lends* a project directory of this host: stores it for a session whose own host lacks it. Returns the checkpoint as JSON.
-    pub(crate) async fn store_for_other_host(&self, source: LendStream) -> Result<Vec<u8>, Error> {
-        let gateway = self.gateway(&source.session, names::number(source.epoch.unwrap_or_default()));
-        let (owner, lock) =
-            (Owner::of(self.account(&source.person, source.isolated).await?.as_ref()), self.lock_of("lent"));
-        let session_dir =
-            SessionDir { session: "lent".into(), root: self.registry.dir().sessions().join("lent"), owner };
-        self.check_tree(source.directory.as_ref())?;
+    /// *Lends* a project's directory: uploads a checkpoint of it for a session that runs on another host, where the directory
+    /// does not exist. Returns the checkpoint as JSON.
+    pub(crate) async fn store_for_other_host(&self, request: LendStream) -> Result<Vec<u8>, Error> {
+        // An epoch has two parts, the cluster's incarnation and a Raft log index. `pack_epoch` combines them into the single
+        // number that the store uses. It has nothing to do with git packs.
+        let gateway = self.gateway(&request.session, names::pack_epoch(request.epoch.unwrap_or_default()));
+        // The vault is in a temporary session directory named `lent`. The lock allows one request at a time to use it.
+        let (owner, lock) = (
+            Owner::for_account(self.unix_account_for(&request.person, request.isolated).await?.as_ref()),
+            self.lock_of("lent"),
+        );
+        let session_dir = SessionDir {
+            session: "lent".into(),
+            root: self.registry.data_dir().sessions().join("lent"),
+            owner,
+        };
+        self.check_excludes_credentials(request.directory.as_ref())?;
         let _guard = lock.lock().await;
         let checkpoint_source = CheckpointSource {
-            vault: session_dir.vault(),
-            tree: source.directory.into(),
+            vault: session_dir.vault_dir(),
+            tree: request.directory.into(),
             ..CheckpointSource::default()
         };
-        let trees = Trees { scope: &source.session, project: &source.project };
-        let stored = self.store(&gateway, (&session_dir, trees), checkpoint_source).await;
-        blocking(move || {
-            let removed = session_dir.owner.remove(session_dir.work());
-            session_dir::remove(&session_dir.root)?;
+        let location = Trees { scope: &request.session, project: &request.project };
+        let stored = self.take_and_upload(&gateway, (&session_dir, location), checkpoint_source).await;
+        run_blocking(move || {
+            let removed = session_dir.owner.remove(session_dir.writable_dir());
+            session_dir::force_remove_dir(&session_dir.root)?;
             removed
         })
         .await?;
         Ok(serde_json::to_vec(&stored?)?)
     }
 
-    /// Downloads the packs of a checkpoint that the vault lacks, runs `work`, and removes the downloaded packs.
-    pub(super) async fn with_fetched(
+    /// Downloads those of a checkpoint's packs that are not in the vault, runs `work`, and removes the downloaded packs.
+    pub(super) async fn with_downloaded_packs(
         &self,
-        gateway: &Gateway,
+        gateway: &GatewayClient,
         (session_dir, plan): (&SessionDir, &RunPlan),
         checkpoint: Checkpoint,
         work: impl FnOnce(Checkpoint) -> Result<(), Error> + Send + 'static,
     ) -> Result<(), Error> {
         let (dir, wanted) = (session_dir.clone(), checkpoint.clone());
-        let (agent_vault, packs) =
-            blocking(move || Ok((dir.agent_vault()?, dir.owner.missing(dir.vault(), wanted)?))).await?;
+        let (host_vault, packs) =
+            run_blocking(move || Ok((dir.open_host_vault()?, dir.owner.missing(dir.vault_dir(), wanted)?)))
+                .await?;
         Trees { scope: &session_dir.session, project: &plan.project }
-            .fetch(gateway, &agent_vault, &packs)
+            .fetch(gateway, &host_vault, &packs)
             .await?;
         let session_dir = session_dir.clone();
         self.run_tree_job(move || {
-            let result = session_dir.import_packs(&agent_vault, &packs).and_then(|()| work(checkpoint));
-            session_dir.owner.remove_packs(session_dir.vault(), packs).ok();
+            let result = session_dir.import_packs(&host_vault, &packs).and_then(|()| work(checkpoint));
+            session_dir.owner.remove_packs(session_dir.vault_dir(), packs).ok();
             result
         })
         .await
@@ -172,29 +201,30 @@ impl Sessions {
 }
 
 impl SessionRun {
-    fn trees(&self) -> Trees<'_> {
+    fn store_location(&self) -> Trees<'_> {
         Trees { scope: &self.session_dir.session, project: &self.plan.project }
     }
 
-    /// Takes a checkpoint, and returns when a majority of the nodes has stored it.
-    pub(super) async fn checkpoint(self: &Arc<Self>, why: Why) -> Result<(), Error> {
+    /// Takes a checkpoint, and returns once a majority of the nodes have stored it.
+    pub(super) async fn save_checkpoint(self: &Arc<Self>, reason: CheckpointReason) -> Result<(), Error> {
         let _guard = self.checkpoint_lock.lock().await;
-        Box::pin(self.take_checkpoint(why)).await.map(drop)
+        Box::pin(self.save_checkpoint_locked(reason)).await.map(drop)
     }
 
-    /// Takes a checkpoint at a user's request, and updates the session's row if anything has changed.
-    pub(crate) async fn store_now(self: &Arc<Self>) -> Result<(), Error> {
-        // `view` is the journal's latest state.
-        let length_before = locked(&self.view).length;
-        // While the program runs, first copy the new lines of its transcript into the journal.
+    /// Takes a checkpoint at a user's request, and updates the session's summary in the cluster if anything has changed.
+    pub(crate) async fn checkpoint_now(self: &Arc<Self>) -> Result<(), Error> {
+        // `view` is a copy of the journal's latest state.
+        let journal_length_before = lock_ignoring_poison(&self.view).length;
+        // The *transcript* is the coding agent's own record of the conversation. If the run has not ended, first copy the
+        // transcript's new lines into the journal.
         if self.plan.ended_ms == 0 {
-            self.journal(|session_run, journal| {
-                journal.follow(&session_run.session_dir, &session_run.secrets)
+            self.with_journal(|session_run, journal| {
+                journal.append_new_transcript_lines(&session_run.session_dir, &session_run.secrets)
             })
             .await?;
         }
-        self.checkpoint(Why::Asked).await?;
-        if locked(&self.view).length != length_before {
+        self.save_checkpoint(CheckpointReason::Asked).await?;
+        if lock_ignoring_poison(&self.view).length != journal_length_before {
             self.report_summary().await;
         }
         Ok(())
@@ -202,53 +232,72 @@ impl SessionRun {
 
     /// Takes a checkpoint and records it in the journal. The caller holds `checkpoint_lock`.
     ///
-    /// A checkpoint with the reason `Why::Work` is taken within a turn and is temporary: the next one replaces it. All others are
-    /// permanent. The journal's `base` is the newest permanent checkpoint, and its `last` is the newest of either kind.
-    async fn take_checkpoint(self: &Arc<Self>, why: Why) -> Result<Checkpoint, Error> {
-        let (turn, base, last) = self
-            .journal(|_, journal| Ok((journal.turns, journal.base.clone(), journal.last.clone())))
+    /// A checkpoint with the reason `Work` is taken within a turn and is temporary: the next checkpoint replaces it. All others
+    /// are permanent. A new checkpoint builds on the newest permanent checkpoint.
+    async fn save_checkpoint_locked(self: &Arc<Self>, reason: CheckpointReason) -> Result<Checkpoint, Error> {
+        let (turn, permanent_record, newest_record) = self
+            .with_journal(|_, journal| {
+                Ok((journal.turns, journal.permanent_checkpoint.clone(), journal.newest_checkpoint.clone()))
+            })
             .await?;
         let at_ms = now_ms();
-        let [kept, newest] = [&base, &last].map(|mark| mark.as_ref().map(|mark| mark.checkpoint.clone()));
+        let [permanent, newest] = [&permanent_record, &newest_record]
+            .map(|record| record.as_ref().map(|record| record.checkpoint.clone()));
         let checkpoint_source = CheckpointSource {
-            vault: self.session_dir.vault(),
-            tree: self.tree().into(),
-            agent: Some((self.plan.start.kind, self.session_dir.agent())),
-            base: kept.clone(),
+            vault: self.session_dir.vault_dir(),
+            tree: self.work_tree().into(),
+            // The kind of coding agent, and the directory with its own files.
+            agent: Some((self.plan.start.kind, self.session_dir.coding_agent_home())),
+            base: permanent.clone(),
             last: newest.clone(),
             secrets: self.secrets.clone(),
         };
-        let taken =
-            self.sessions.store(&self.gateway, (&self.session_dir, self.trees()), checkpoint_source).await?;
-        // Whether an unchanged tree needs no new mark, because the last one serves this purpose too.
-        let is_already_recorded = |mark: &Mark| {
-            why == Why::Work || (mark.why != Why::Work && mark.turn == turn && why != Why::BeforeRewind)
+        let new_checkpoint = self
+            .sessions
+            .take_and_upload(&self.gateway, (&self.session_dir, self.store_location()), checkpoint_source)
+            .await?;
+        // A changed work tree always needs a new record. An unchanged one needs it only to make the checkpoint permanent for this
+        // turn, or to mark a rewind (a reset of the work tree to an earlier turn).
+        let is_already_recorded = |record: &CheckpointRecord| {
+            reason == CheckpointReason::Work
+                || (record.why != CheckpointReason::Work
+                    && record.turn == turn
+                    && reason != CheckpointReason::BeforeRewind)
         };
-        let needs_record = taken.is_some() || !last.as_ref().is_some_and(is_already_recorded);
-        let checkpoint =
-            taken.or_else(|| newest.clone()).ok_or_else(|| Error::Failed("no checkpoint was made".into()))?;
+        let needs_record =
+            new_checkpoint.is_some() || !newest_record.as_ref().is_some_and(is_already_recorded);
+        let checkpoint = new_checkpoint
+            .or_else(|| newest.clone())
+            .ok_or_else(|| Error::Failed("no checkpoint was made".into()))?;
         if needs_record {
-            // The first checkpoint must be permanent, because later ones build on it.
-            let why = if base.is_none() && why == Why::Work { Why::Asked } else { why };
-            let mark = Box::new(Mark { turn, why, at_ms, checkpoint: checkpoint.clone() });
-            self.journal(|_, journal| journal.append([Record::Checkpoint(mark)])).await?;
+            // The first checkpoint must be permanent, because later ones build on it. It therefore gets the reason `Asked`,
+            // although no user asked for it.
+            let reason = if permanent_record.is_none() && reason == CheckpointReason::Work {
+                CheckpointReason::Asked
+            } else {
+                reason
+            };
+            let checkpoint_record =
+                Box::new(CheckpointRecord { turn, why: reason, at_ms, checkpoint: checkpoint.clone() });
+            self.with_journal(|_, journal| journal.append([Record::Checkpoint(checkpoint_record)])).await?;
         }
         self.upload_journal().await?;
         // The previous checkpoint is obsolete if it was temporary and differs from the new one.
-        if let Some((kept, replaced)) =
-            kept.zip(newest).filter(|(kept, old)| ![&kept.commit, &checkpoint.commit].contains(&&old.commit))
+        if let Some((permanent, replaced)) = permanent
+            .zip(newest)
+            .filter(|(permanent, old)| ![&permanent.commit, &checkpoint.commit].contains(&&old.commit))
         {
-            self.discard(&replaced, [kept, checkpoint.clone()]).await;
+            self.discard_replaced(&replaced, [permanent, checkpoint.clone()]).await;
         }
         Ok(checkpoint)
     }
 
-    /// Deletes the packs that only a replaced temporary checkpoint needed. Otherwise a file that changes throughout a long turn
-    /// would fill the store. Errors are ignored, because a leftover pack only takes space.
-    async fn discard(&self, replaced: &Checkpoint, keep: [Checkpoint; 2]) {
+    /// Deletes those packs of the temporary checkpoint `replaced` that the checkpoints in `keep` do not need. Otherwise a file
+    /// that changes throughout a long turn would fill the store. Errors are ignored, because a leftover pack only takes space.
+    async fn discard_replaced(&self, replaced: &Checkpoint, keep: [Checkpoint; 2]) {
         for pack in &replaced.packs {
             if !pack.shared && !keep.iter().any(|kept| kept.packs.contains(pack)) {
-                remote::ask(
+                remote::call_store(
                     &self.gateway,
                     &names::pack(&self.session_dir.session, "", pack),
                     0,
@@ -259,64 +308,69 @@ impl SessionRun {
             }
         }
         let session_dir = self.session_dir.clone();
-        self.sessions.run_tree_job(move || session_dir.owner.prune(session_dir.vault(), keep)).await.ok();
+        self.sessions.run_tree_job(move || session_dir.owner.prune(session_dir.vault_dir(), keep)).await.ok();
     }
 
-    /// Uploads again the parts of the conversation and of the last checkpoint that the store lacks, for example after a restore
-    /// from a backup (rule S6).
+    /// Uploads whatever the store is missing of the journals and of the newest checkpoint, for example after the cluster was
+    /// restored from a backup (rule S6).
     pub(super) async fn upload_missing(self: &Arc<Self>) -> Result<(), Error> {
-        let (scope, own_journal) =
-            (&self.session_dir.session, Point { epoch: self.plan.epoch, offset: locked(&self.view).length });
+        let (session, current_journal_end) = (
+            &self.session_dir.session,
+            Point { epoch: self.plan.epoch, offset: lock_ignoring_poison(&self.view).length },
+        );
         // How much of each journal the store has.
-        let ends = conversation::ends(&self.gateway, scope).await?;
-        // `parts` are the journals of earlier starts, each with the length that belongs to the conversation.
-        for part in self.plan.parts.iter().chain([&own_journal]) {
-            let stored_length = ends.iter().find(|end| end.epoch == part.epoch).map_or(0, |end| end.offset);
+        let stored_ends = conversation::journal_ends(&self.gateway, session).await?;
+        // `parts` lists the journals of earlier runs, each with the offset up to which it belongs to the conversation.
+        for part in self.plan.parts.iter().chain([&current_journal_end]) {
+            let stored_length =
+                stored_ends.iter().find(|end| end.epoch == part.epoch).map_or(0, |end| end.offset);
             remote::upload(
                 &self.gateway,
-                &names::journal(scope, part.epoch),
-                &self.session_dir.journal(part.epoch),
+                &names::journal(session, part.epoch),
+                &self.session_dir.journal_path(part.epoch),
                 stored_length,
                 part.offset,
             )
             .await?;
         }
         let _guard = self.checkpoint_lock.lock().await;
-        let last = self.journal(|_, journal| Ok(journal.last.clone())).await?;
-        let is_complete = match last {
-            Some(last) => self.trees().has(&self.gateway, &last.checkpoint.packs).await?,
+        let last = self.with_journal(|_, journal| Ok(journal.newest_checkpoint.clone())).await?;
+        let store_has_all_packs = match last {
+            Some(last) => self.store_location().has(&self.gateway, &last.checkpoint.packs).await?,
             None => false,
         };
-        if !is_complete && self.plan.has_tree() {
+        if !store_has_all_packs && self.plan.has_tree() {
             // Forget the earlier checkpoints, so that the new one does not build on missing packs.
-            self.journal(|_, journal| {
-                (journal.base, journal.last) = (None, None);
+            self.with_journal(|_, journal| {
+                (journal.permanent_checkpoint, journal.newest_checkpoint) = (None, None);
                 Ok(())
             })
             .await?;
-            Box::pin(self.take_checkpoint(Why::Asked)).await?;
+            Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked)).await?;
         }
         Ok(())
     }
 
-    /// Replaces the work tree with its state at the end of `turn`. The current tree is stored first.
+    /// Replaces the work tree with its state at the end of `turn`. A checkpoint of the current work tree is stored first.
     pub(crate) async fn rewind(self: &Arc<Self>, turn: u32) -> Result<(), Error> {
         let uses_same_tree = |other: &&Arc<Self>| {
-            other.tree() == self.tree() && other.session_dir.session != self.session_dir.session
+            other.work_tree() == self.work_tree() && other.session_dir.session != self.session_dir.session
         };
-        if let Some(other) = locked(&self.sessions.live).values().find(uses_same_tree) {
+        if let Some(other) = lock_ignoring_poison(&self.sessions.active_runs).values().find(uses_same_tree) {
             return Err(Error::Failed(format!(
-                "session {} works in that directory, too",
+                "session {} works in that directory as well, so a rewind would change its files",
                 other.plan.start.name
             )));
         }
-        if locked(&self.view).busy == Some(true) {
+        if lock_ignoring_poison(&self.view).busy == Some(true) {
             return Err(Error::Failed(
-                "the agent is in the middle of a turn: wait for it to end, or interrupt it".into(),
+                "the coding agent is in the middle of a turn: wait for it to end, or interrupt it".into(),
             ));
         }
         let _guard = self.checkpoint_lock.lock().await;
-        let wanted = self.journal(move |session_run, journal| {
+        // Find the first permanent checkpoint of `turn` or a later turn (`covers_turn`), and accept it only if it is of `turn`
+        // itself.
+        let target_record = self.with_journal(move |session_run, journal| {
             let mut found = None;
             for part in session_run
                 .plan
@@ -324,29 +378,38 @@ impl SessionRun {
                 .iter()
                 .chain([&Point { epoch: session_run.plan.epoch, offset: journal.length }])
             {
-                journal::read(&session_run.session_dir, *part, |record| {
-                    if let Record::Checkpoint(mark) = record
-                        && is_of_turn(&mark, turn)
+                journal::for_each_record(&session_run.session_dir, *part, |record| {
+                    if let Record::Checkpoint(checkpoint_record) = record
+                        && covers_turn(&checkpoint_record, turn)
                     {
-                        found.get_or_insert(mark);
+                        found.get_or_insert(checkpoint_record);
                     }
                     Ok(())
                 })?;
             }
-            Ok(found.filter(|mark| mark.turn == turn))
+            Ok(found.filter(|checkpoint_record| checkpoint_record.turn == turn))
         });
-        let wanted =
-            wanted.await?.ok_or_else(|| Error::Failed(format!("there is no checkpoint of turn {turn}")))?;
-        let (current, tree) =
-            (Box::pin(self.take_checkpoint(Why::BeforeRewind)).await?, self.tree().to_owned());
-        // Tells the user that the tree from before the rewind is kept, apart from the conversation.
-        locked(&self.view).summary.apart = true;
+        let target_record = target_record
+            .await?
+            .ok_or_else(|| Error::Failed(format!("there is no checkpoint of turn {turn}")))?;
+        let (current, tree) = (
+            Box::pin(self.save_checkpoint_locked(CheckpointReason::BeforeRewind)).await?,
+            self.work_tree().to_owned(),
+        );
+        // The flag `apart` in the summary tells the user that the store has files that are no longer part of the conversation:
+        // here, the work tree from before the rewind.
+        lock_ignoring_poison(&self.view).summary.apart = true;
         let session_dir = self.session_dir.clone();
-        let rewind = move |to| session_dir.owner.rewind(session_dir.vault(), to, current, tree);
+        let rewind = move |to| session_dir.owner.rewind(session_dir.vault_dir(), to, current, tree);
         self.sessions
-            .with_fetched(&self.gateway, (&self.session_dir, &self.plan), wanted.checkpoint, rewind)
+            .with_downloaded_packs(
+                &self.gateway,
+                (&self.session_dir, &self.plan),
+                target_record.checkpoint,
+                rewind,
+            )
             .await?;
-        Box::pin(self.take_checkpoint(Why::Asked)).await?;
+        Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked)).await?;
         self.report_summary().await;
         Ok(())
     }

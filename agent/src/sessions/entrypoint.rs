@@ -1,9 +1,12 @@
-//! The entry points of `stratavore-agent` that run in a process of their own: as the command of a session's runner, and as the
-//! wrapper around a command that a user runs with `stratavore exec`.
+//! Two entry points of `stratavore-agent` that each run in a process of their own. One starts a *coding agent*, such as Claude
+//! Code. The other wraps a command that a user runs with `stratavore exec`.
 //!
-//! A session's runner starts before the session's files are on the host. The host's agent fetches them, and writes a *plan* file that
-//! says how to start the *agent program*, such as Claude Code. The runner polls that file, and starts the program when the plan is
-//! marked ready. Meanwhile it prints the progress messages that the host's agent appends to a `.said` file next to the plan.
+//! A *session* is one conversation of a coding agent, with its files. A *runner* is a command that the cluster runs on a host.
+//! The *host agent* is the daemon on that host.
+//!
+//! A session's runner starts before the session's files are on the host. The host agent fetches the files, and writes a *plan*
+//! file that says how to start the coding agent. The runner polls the plan, and starts the coding agent when the plan is marked
+//! ready. Meanwhile the runner prints the progress messages that the host agent appends to a `.said` file next to the plan.
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
@@ -18,19 +21,21 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Access, Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::Kind;
-use stratavore_checkpoint::Step;
+use stratavore_checkpoint::ProgressReport;
 use stratavore_journal::progress::{Meter, Unit};
 
-use super::locked;
+use super::lock_ignoring_poison;
 use super::session_dir::{self, RunPlan, SessionDir};
-use crate::host_memory::{COMMAND_SCORE, set_score};
+use crate::host_memory::{COMMAND_SCORE, set_oom_score};
 
-/// The first argument of `stratavore-agent` selects one of these entry points.
+/// As the first argument of `stratavore-agent`, this selects [`run_session`].
 pub const SESSION: &str = "session";
+/// As the first argument, this selects [`exec_user_command`].
 pub const EXEC: &str = "session-exec";
+/// Like [`EXEC`], for a command that runs under a different Unix account than the host agent.
 pub const EXEC_ISOLATED: &str = "session-exec-isolated";
 /// The binary that is running, even when an upgrade has replaced the file.
-pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
+pub(crate) const CURRENT_EXE: &str = "/proc/self/exe";
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The exit code that `env` and shells use when they could not run the command.
 pub(super) const NOT_STARTED: u8 = 125;
@@ -38,38 +43,41 @@ pub(super) const NOT_STARTED: u8 = 125;
 const NOT_FOUND: u8 = 127;
 
 /// The command line for the runner of a session. `epoch` identifies this start of the session.
-pub(super) fn command(session_dir: &SessionDir, epoch: u64) -> Vec<String> {
-    let plan_path = session_dir.published(epoch);
-    vec![OWN_PROGRAM.into(), SESSION.into(), plan_path.to_string_lossy().into()]
+pub(super) fn runner_command_line(session_dir: &SessionDir, epoch: u64) -> Vec<String> {
+    let plan_path = session_dir.published_plan_path(epoch);
+    vec![CURRENT_EXE.into(), SESSION.into(), plan_path.to_string_lossy().into()]
 }
 
-/// The entry point of a session's runner. Its first argument is the plan's path. A second one, `direct`, is there only if
-/// `bypass_proxy_if_needed` has restarted the process.
+/// The entry point of a session's runner. The argument after [`SESSION`] is the plan's path. A further argument, `direct`, is
+/// present only if `bypass_proxy_if_needed` has restarted the process.
 #[must_use]
-pub fn session() -> ExitCode {
+pub fn run_session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
     let plan = match std::env::args_os().nth(3) {
         None => wait_until_ready(&path).and_then(|plan| bypass_proxy_if_needed(plan, &path)),
-        Some(_) => session_dir::read(&path).ok_or_else(|| format!("{} cannot be read", path.display())),
+        Some(_) => session_dir::read_plan(&path).ok_or_else(|| format!("{} cannot be read", path.display())),
     };
-    plan.and_then(run).unwrap_or_else(|why| {
+    // A reason can end in advice to the user, after "; next: ". The advice is printed on a line of its own.
+    plan.and_then(run_plan).unwrap_or_else(|reason| {
         print_to_stderr(&format!(
             "error: the session cannot start\ncause: {}\n",
-            why.replace("; next: ", "\nnext: ")
+            reason.replace("; next: ", "\nnext: ")
         ));
         NOT_STARTED.into()
     })
 }
 
-/// The program's model requests normally go through a proxy on the host. If the program's settings bypass that proxy, this replaces
-/// the process with one whose environment does not point at the proxy. Otherwise it returns the plan.
+/// The coding agent's model requests normally go through a proxy on the host, which adds the API key and counts the usage. If the
+/// coding agent's settings select a different API endpoint or HTTP proxy, this function restarts the process without the
+/// environment variables that point at the host's proxy. Otherwise it returns the plan.
 fn bypass_proxy_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String> {
-    let Some(env) = super::proxy::bypass(&plan) else { return Ok(plan) };
+    let Some(env) = super::proxy::env_without_proxy(&plan) else { return Ok(plan) };
     print_to_stderr(
-        "stratavore: the program's settings name their own endpoint or network, so it gets no API key and its usage is \
-         estimated; for a key, also set the URL or proxy variables with `stratavore secrets set`\n",
+        "stratavore: the coding agent is configured with its own API endpoint or network route, so it gets no API key \
+         and its usage is estimated; a key is sent only to an endpoint or HTTP proxy that the session's environment \
+         names, so copy that setting (such as ANTHROPIC_BASE_URL or HTTPS_PROXY) there with `stratavore secrets set`\n",
     );
-    Err(Command::new(OWN_PROGRAM)
+    Err(Command::new(CURRENT_EXE)
         .arg(SESSION)
         .arg(path)
         .arg("direct")
@@ -79,27 +87,28 @@ fn bypass_proxy_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String>
         .to_string())
 }
 
-/// Waits until the plan is ready or has failed, and prints the agent's progress messages meanwhile.
+/// Waits until the host agent marks the plan as ready or failed, and prints the host agent's progress messages meanwhile.
 fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
     let mut printed_bytes = 0;
     loop {
-        let plan = session_dir::read(path).ok_or_else(|| format!("{} cannot be read", path.display()))?;
-        // A session that is driven by lines of text may get the user's first line before the program starts. Turn the terminal's line
-        // editing off now, because it would cut that line at 4,095 bytes.
+        let plan =
+            session_dir::read_plan(path).ok_or_else(|| format!("{} cannot be read", path.display()))?;
+        // Some sessions read the user's messages as lines of text, and the first line might arrive before the coding agent
+        // starts. For those sessions, turn the terminal's line editing off now, because it would cut the line at 4,095 bytes.
         stratavore_adapter::accept_long_lines(&plan.start);
         let messages = fs::read_to_string(path.with_extension("said")).unwrap_or_default();
         print_to_stderr(messages.get(printed_bytes..).unwrap_or_default());
         printed_bytes = printed_bytes.max(messages.len());
         match plan.failed {
-            Some(why) => return Err(why),
+            Some(reason) => return Err(reason),
             None if plan.ready => return Ok(plan),
             None => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-/// Runs the setup command, if there is one, and then the program, both in the session's work tree.
-fn run(RunPlan { mut start, setup, .. }: RunPlan) -> Result<ExitCode, String> {
+/// Runs the setup command, if there is one, and then the coding agent, both in the session's working directory (`start.tree`).
+fn run_plan(RunPlan { mut start, setup, .. }: RunPlan) -> Result<ExitCode, String> {
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
     if let Some(setup) = setup {
         print_to_stderr(&format!("stratavore: setting up: {setup}\n"));
@@ -110,48 +119,51 @@ fn run(RunPlan { mut start, setup, .. }: RunPlan) -> Result<ExitCode, String> {
             .status();
         if !status.is_ok_and(|status| status.success()) {
             print_to_stderr(
-                "stratavore: workspace.setup of .stratavore.yaml has failed; the session goes on\n",
+                "stratavore: the `workspace.setup` command in .stratavore.yaml has failed; the session starts anyway\n",
             );
         }
     }
     if start.command.is_empty() {
-        start.command.push(shell().to_string_lossy().into());
+        start.command.push(user_shell().to_string_lossy().into());
     }
-    start.hook = (start.kind != Kind::Command).then(hook_program).flatten();
+    // A session of `Kind::Command` runs a plain command instead of a coding agent, so it needs no hook.
+    start.hook = (start.kind != Kind::Command).then(hook_program_path).flatten();
     stratavore_adapter::run(&start).map_err(|error| error.to_string())
 }
 
-/// A path by which the agent program can run this binary to report its questions. A runner under another Unix account may be unable
-/// to reach the binary's directory, and then uses an inherited file descriptor.
-fn hook_program() -> Option<PathBuf> {
-    let file = fs::read_link(OWN_PROGRAM).ok()?;
+/// A path by which the coding agent can run this binary as a hook, to report the questions that it asks the user. If the runner
+/// has its own Unix account, it might lack access to the binary's directory. The path then leads through an open file descriptor
+/// of this process.
+fn hook_program_path() -> Option<PathBuf> {
+    let file = fs::read_link(CURRENT_EXE).ok()?;
     let file = PathBuf::from(file.to_string_lossy().trim_end_matches(" (deleted)"));
     if rustix::fs::access(&file, Access::EXEC_OK).is_ok() {
         return Some(file);
     }
-    let inherited = rustix::fs::open(OWN_PROGRAM, OFlags::PATH, Mode::empty()).ok()?.into_raw_fd();
-    Some(format!("/proc/{}/fd/{inherited}", fs::read_link("/proc/self").ok()?.display()).into())
+    let descriptor = rustix::fs::open(CURRENT_EXE, OFlags::PATH, Mode::empty()).ok()?.into_raw_fd();
+    Some(format!("/proc/{}/fd/{descriptor}", fs::read_link("/proc/self").ok()?.display()).into())
 }
 
-/// The entry point of `stratavore exec`. It executes the command in its arguments in a new Unix session, with stdin as the
-/// controlling terminal if stdin is a terminal. `is_isolated` says that the command runs under a separate Unix account.
+/// The entry point of `stratavore exec`. Executes the command that this process's arguments name, after `setsid`. If stdin is a
+/// terminal, it becomes the controlling terminal. `is_isolated` says that the command runs under a different Unix account than
+/// the host agent.
 #[must_use]
-pub fn exec(is_isolated: bool) -> ExitCode {
+pub fn exec_user_command(is_isolated: bool) -> ExitCode {
     if is_isolated {
         crate::account::keep_files_private();
     }
-    // This process has inherited the agent's protection from the OOM killer, which a user's command must not have.
-    set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
+    // This process has inherited the host agent's protection from the OOM killer, which a user's command must not have.
+    set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     rustix::process::setsid().ok();
     rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).ok();
-    let mut words = std::env::args_os().skip(2);
-    let program = words.next().unwrap_or_else(shell);
-    let error = Command::new(&program).args(words).exec();
+    let mut arguments = std::env::args_os().skip(2);
+    let program = arguments.next().unwrap_or_else(user_shell);
+    let error = Command::new(&program).args(arguments).exec();
     print_to_stderr(&format!("{}: {error}\n", program.display()));
     NOT_FOUND.into()
 }
 
-fn shell() -> OsString {
+fn user_shell() -> OsString {
     std::env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into())
 }
 
@@ -159,23 +171,28 @@ fn print_to_stderr(text: &str) {
     std::io::stderr().write_all(text.as_bytes()).ok();
 }
 
-/// Appends the agent's progress messages to the file that a waiting runner prints. The default writer discards them.
+/// Appends the host agent's progress messages to the `.said` file, which the waiting runner prints. `StatusWriter::default()` has
+/// no file and discards the messages.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StatusWriter {
     file: Option<PathBuf>,
     /// The `Meter` limits how often progress is written. The string is the last reason for waiting that was written.
     #[serde(skip)]
-    meter: Mutex<(Meter, String)>,
+    throttle: Mutex<(Meter, String)>,
 }
 
 impl StatusWriter {
-    pub(super) fn of(session_dir: &SessionDir, epoch: u64) -> Self {
-        Self { file: Some(session_dir.published(epoch).with_extension("said")), meter: Mutex::default() }
+    pub(super) fn for_epoch(session_dir: &SessionDir, epoch: u64) -> Self {
+        Self {
+            file: Some(session_dir.published_plan_path(epoch).with_extension("said")),
+            throttle: Mutex::default(),
+        }
     }
 
-    /// A copy for one file operation, which may run in another process.
-    pub(super) fn for_job(&self) -> Self {
-        Self { file: self.file.clone(), meter: Mutex::default() }
+    /// Returns a writer to the same file, with a fresh throttle. It is handed to an operation on the session's files, such as
+    /// saving them, which might run in another process.
+    pub(super) fn clone_for_file_operation(&self) -> Self {
+        Self { file: self.file.clone(), throttle: Mutex::default() }
     }
 
     pub(super) fn write_line(&self, text: &str) {
@@ -186,23 +203,25 @@ impl StatusWriter {
         }
     }
 
-    /// Writes why the start is waiting, unless the reason is unchanged or it is too early for another message.
-    pub(super) fn report_wait(&self, why: &str) {
-        let (meter, last_reason) = &mut *locked(&self.meter);
-        if last_reason != why && meter.is_due(Instant::now()) {
-            why.clone_into(last_reason);
-            self.write_line(&format!("waiting: {why}"));
+    /// Writes why the session cannot start yet, unless the reason is unchanged or it is too early for another message.
+    pub(super) fn report_wait(&self, reason: &str) {
+        let (meter, last_reason) = &mut *lock_ignoring_poison(&self.throttle);
+        if last_reason != reason && meter.is_due(Instant::now()) {
+            reason.clone_into(last_reason);
+            self.write_line(&format!("waiting: {reason}"));
         }
     }
 
-    pub(super) fn progress(&self, what: &str, unit: Unit, done: u64, total: u64) {
-        if let Some(line) = locked(&self.meter).0.line(Instant::now(), what, unit, done, total) {
+    pub(super) fn report_progress(&self, activity: &str, unit: Unit, done: u64, total: u64) {
+        if let Some(line) =
+            lock_ignoring_poison(&self.throttle).0.line_if_due(Instant::now(), activity, unit, done, total)
+        {
             self.write_line(&line);
         }
     }
 
-    /// Reports the progress of a checkpoint operation, counted in files.
-    pub(super) fn step(&self, step: Step) {
-        self.progress(step.what, Unit::Files, step.done, step.total);
+    /// Reports how many files have been saved to or restored from a checkpoint (a stored snapshot of the session's files).
+    pub(super) fn report_checkpoint_step(&self, step: ProgressReport) {
+        self.report_progress(step.what, Unit::Files, step.done, step.total);
     }
 }

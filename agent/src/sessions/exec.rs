@@ -1,5 +1,8 @@
-//! Builds the process for `stratavore exec`, which runs a user's command in a session's work tree. This file chooses the
-//! process's Unix account and environment.
+//! Builds the process for `stratavore exec`, which runs a user's command in the work tree of a coding-agent session. This file
+//! chooses the process's Unix account and environment.
+//!
+//! The process can be made to send its model requests through the host's *model proxy*, so that it needs no real API keys. Its
+//! environment then holds substitute keys. The proxy's settings for that process are called its *route*.
 
 use std::fs::File;
 
@@ -7,48 +10,59 @@ use stratavore_proto::v1;
 use tokio::process::Command;
 
 use super::proxy::Client;
-use super::{Error, SessionRun, entrypoint, variables};
+use super::{Error, SessionRun, entrypoint, session_env_vars};
 use crate::runner::base_environment;
 
 /// A command that is ready to be spawned.
 #[derive(Debug)]
 pub(crate) struct Exec {
     pub(crate) command: Command,
-    /// The uid of the session's Unix account, if the session is isolated under one.
+    /// The uid to run as, if the session is isolated, which means that it runs under one person's own Unix account.
     pub(crate) uid: Option<u32>,
-    /// The lock on the command's route through the host's proxy for model requests. The command's API keys work while this file is open.
-    pub(crate) route: Option<File>,
+    /// A locked file, if the command has a route. The route is valid only while this handle stays open.
+    pub(crate) proxy_route_lock: Option<File>,
 }
 
 impl SessionRun {
-    /// Prepares the command line `words`. `caller` holds the name, environment variables and secrets of the person who runs it.
-    pub(crate) async fn exec(&self, words: Vec<String>, caller: v1::TunnelStream) -> Result<Exec, Error> {
-        let v1::TunnelStream { mut env, mut secrets, person, .. } = caller;
+    /// Prepares the process for `command_line`. `request` holds the caller's name, environment variables and secrets.
+    pub(crate) async fn prepare_exec(
+        &self,
+        command_line: Vec<String>,
+        request: v1::TunnelStream,
+    ) -> Result<Exec, Error> {
+        let v1::TunnelStream { mut env, secrets: mut secret_names, person: caller, .. } = request;
+        // `plan` holds what was chosen for the session when it started, such as its Unix account and its network port.
         let account = self.plan.account.clone();
-        // If the session runs under another person's account, the caller's secrets are left out, because that person's runners
-        // could read them. `secrets` holds only their names; the variables themselves come first in `env`.
-        if account.as_ref().is_some_and(|account| account.person != person) {
-            env.drain(..std::mem::take(&mut secrets).len().min(env.len()));
+        // If the session runs under another person's Unix account, the caller's secrets are left out, because that person's
+        // processes could read them. The secrets are the first entries of `env`.
+        if account.as_ref().is_some_and(|account| account.person != caller) {
+            env.drain(..std::mem::take(&mut secret_names).len().min(env.len()));
         }
         let uid = account.as_ref().map(|account| account.uid);
-        let account_variables = account.iter().flat_map(|account| account.variables());
-        let base: Vec<_> = base_environment()
+        let account_variables = account.iter().flat_map(|account| account.env_vars());
+        let base_env: Vec<_> = base_environment()
             .into_iter()
             .chain(account_variables)
-            .chain(variables(&self.session_dir.session, self.plan.port))
+            .chain(session_env_vars(&self.session_dir.session, self.plan.port))
             .collect();
-        let client =
-            Client { session: self.session_dir.session.clone(), account, env, secrets, ..Client::default() };
-        let (env, route) = self.sessions.point_exec_at_proxy(client).await;
-        // The agent's own binary is started first, and then runs `words`.
-        let mut command = Command::new(entrypoint::OWN_PROGRAM);
-        // The uid must change before the exec, because the caller's environment can make the dynamic loader run any code.
+        let proxy_client = Client {
+            session: self.session_dir.session.clone(),
+            account,
+            env,
+            secrets: secret_names,
+            ..Client::default()
+        };
+        let (env, proxy_route_lock) = self.sessions.point_exec_at_proxy(proxy_client).await;
+        // The host agent starts its own binary, which then runs `command_line`.
+        let mut command = Command::new(entrypoint::CURRENT_EXE);
+        // The uid must change before that binary is loaded, because the caller's environment can make the dynamic loader run
+        // any code.
         match uid {
             Some(uid) => command.uid(uid).gid(uid).arg(entrypoint::EXEC_ISOLATED),
             None => command.arg(entrypoint::EXEC),
         };
-        command.args(words).current_dir(self.tree());
-        command.env_clear().envs(base.into_iter().chain(env).map(|var| (var.name, var.value)));
-        Ok(Exec { command, uid, route })
+        command.args(command_line).current_dir(self.work_tree());
+        command.env_clear().envs(base_env.into_iter().chain(env).map(|var| (var.name, var.value)));
+        Ok(Exec { command, uid, proxy_route_lock })
     }
 }

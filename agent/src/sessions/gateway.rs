@@ -1,5 +1,5 @@
-//! Calls the gateway on behalf of sessions. The gateway is the node that this agent is connected to at the moment. This module also
-//! defines the error type of all session operations.
+//! Calls the gateway on behalf of coding-agent sessions. The *gateway* is the cluster node to which this host agent (the daemon
+//! that runs sessions on a host) is connected at the moment. This module also defines the error type of all session operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,12 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Why a session operation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// The operation may succeed if it is tried again later.
+    /// The operation might succeed if it is tried again later.
     #[error("{0}")]
     Transient(String),
     #[error("the session was deleted")]
     Deleted,
+    /// The runner, which is the cluster's job that runs the session, has ended.
     #[error("the runner has ended")]
     RunnerEnded,
     #[error("{0}")]
@@ -32,9 +33,9 @@ pub(crate) enum Error {
     /// An error of the store, in which the nodes keep the data of sessions.
     #[error(transparent)]
     Store(#[from] RemoteError),
-    /// An error with a checkpoint of the session's work tree.
+    /// An error with a checkpoint, which is a saved copy of the session's files.
     #[error(transparent)]
-    Tree(#[from] stratavore_checkpoint::Error),
+    Checkpoint(#[from] stratavore_checkpoint::Error),
     #[error("the session's files on the host cannot be used: {0}")]
     Files(#[from] std::io::Error),
     #[error("a record of the session cannot be read or written: {0}")]
@@ -47,24 +48,30 @@ impl From<Error> for std::io::Error {
     }
 }
 
-/// Makes calls on behalf of one session and epoch (one start of the session). Calls that concern the whole host use an empty
-/// session.
+/// Makes calls on behalf of one session and epoch (one start of the session). For calls that concern the whole host, `session`
+/// is the empty string.
 #[derive(Debug, Clone)]
-pub(super) struct Gateway {
+pub(super) struct GatewayClient {
     /// The connection to the gateway, if there is one.
-    link: watch::Receiver<Option<quinn::Connection>>,
+    connection_watch: watch::Receiver<Option<quinn::Connection>>,
     session: String,
+    /// Identifies the start by two numbers, packed into one: the cluster's incarnation (a counter that each restore or forced
+    /// recovery raises), and the index of the Raft log entry that assigned the runner to this host.
     epoch: u64,
     /// Cancelling it makes all calls fail with [`Error::RunnerEnded`].
     pub(super) cancellation: CancellationToken,
-    /// Reports progress to the user who waits for the start.
+    /// Reports progress to the user who is waiting for the session to start.
     pub(super) status_writer: Arc<StatusWriter>,
 }
 
-impl Gateway {
-    pub(super) fn new(link: watch::Receiver<Option<quinn::Connection>>, session: &str, epoch: u64) -> Self {
+impl GatewayClient {
+    pub(super) fn new(
+        connection_watch: watch::Receiver<Option<quinn::Connection>>,
+        session: &str,
+        epoch: u64,
+    ) -> Self {
         Self {
-            link,
+            connection_watch,
             session: session.into(),
             epoch,
             cancellation: CancellationToken::new(),
@@ -74,14 +81,14 @@ impl Gateway {
 
     /// Retries the call until a node has accepted or refused it.
     pub(super) async fn call_with_retry(&self, call: Call) -> Result<HostAnswer, Error> {
-        let mut pause = RETRY_DELAY_MIN;
+        let mut delay = RETRY_DELAY_MIN;
         loop {
             match self.call_once(call.clone()).await {
-                Err(Error::Transient(why)) => self.status_writer.report_wait(&why),
+                Err(Error::Transient(reason)) => self.status_writer.report_wait(&reason),
                 outcome => return outcome,
             }
-            tokio::time::sleep(pause).await;
-            pause = RETRY_DELAY_MAX.min(pause * 2);
+            tokio::time::sleep(delay).await;
+            delay = RETRY_DELAY_MAX.min(delay * 2);
         }
     }
 
@@ -89,7 +96,8 @@ impl Gateway {
     pub(super) async fn call_once(&self, call: Call) -> Result<HostAnswer, Error> {
         let call = HostCall {
             session: self.session.clone(),
-            epoch: Some(names::epoch(self.epoch)),
+            // The message carries the incarnation and the log index separately.
+            epoch: Some(names::unpack_epoch(self.epoch)),
             call: Some(call),
         };
         let answer = self
@@ -109,11 +117,11 @@ impl Gateway {
 
     /// Waits for a connection, sends the call and reads the answer. Returns `None` if any of that fails.
     async fn exchange(&self, call: &HostCall) -> Option<HostAnswer> {
-        let mut link = self.link.clone();
-        let is_open = |link: &Option<quinn::Connection>| {
-            link.as_ref().is_some_and(|link| link.close_reason().is_none())
+        let mut connection_watch = self.connection_watch.clone();
+        let is_open = |current: &Option<quinn::Connection>| {
+            current.as_ref().is_some_and(|connection| connection.close_reason().is_none())
         };
-        let connection = link.wait_for(is_open).await.ok()?.clone()?;
+        let connection = connection_watch.wait_for(is_open).await.ok()?.clone()?;
         let (mut send, recv) = connection.open_bi().await.ok()?;
         frame::write(&mut send, call).await.ok()?;
         send.finish().ok()?;
@@ -121,16 +129,16 @@ impl Gateway {
     }
 }
 
-/// Gives the journal code access to the store.
-impl Remote for Gateway {
+/// Lets the crate `stratavore_journal`, which uploads and downloads session data, reach the store through the gateway.
+impl Remote for GatewayClient {
     type Error = Error;
 
     async fn call(&self, request: StoreRequest) -> Result<StoreResponse, Error> {
         Ok(self.call_with_retry(Call::Store(request)).await?.store.unwrap_or_default())
     }
 
-    /// Reports that `done` of `total` bytes of a transfer are through.
-    fn moved(&self, done: u64, total: u64) {
-        self.status_writer.progress("transfer", Unit::Bytes, done, total);
+    /// Reports that `done` of `total` bytes have been transferred.
+    fn report_progress(&self, done: u64, total: u64) {
+        self.status_writer.report_progress("transfer", Unit::Bytes, done, total);
     }
 }

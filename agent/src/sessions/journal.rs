@@ -1,11 +1,13 @@
-//! A session's journal on the host's disk, and the state of the conversation that follows from it. Everything here blocks.
+//! A session's journal on the host's disk, and the state of the conversation that is derived from the journal. All functions here
+//! block.
 //!
-//! A journal is an append-only file of records: the lines of the agent program's transcripts, the ends of turns, and checkpoints
-//! (snapshots of the work tree). Each run of a session, identified by its epoch, has its own journal, which continues those of the
-//! earlier runs.
+//! A *journal* is an append-only file of records. It holds the lines of the coding agent's *transcripts* (the files in which the
+//! coding agent records the conversation), the ends of *turns* (a prompt and the work on it), and *checkpoints* (snapshots of the
+//! session's files). Each *run* (one start) of a session is identified by a number, its *epoch*. A run has its own journal, which
+//! continues the journals of the earlier runs.
 //!
-//! Bytes are synced to disk here before they are uploaded to the store on the nodes, so the bytes that are resent after a crash are
-//! the same.
+//! Bytes are synced to disk here before they are uploaded to the cluster's nodes. An upload that is repeated after a crash
+//! therefore sends the same bytes.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -14,7 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use stratavore_adapter::{Kind, Reader};
-use stratavore_journal::{Mark, Point, Record, Totals, Why};
+use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, Totals};
 
 use super::now_ms;
 use super::owner::Access;
@@ -22,14 +24,14 @@ use super::session_dir::{RunPlan, SessionDir, join_inside};
 
 /// The journal is synced whenever this many bytes are pending.
 const BATCH_BYTES: usize = 1024 * 1024;
-/// Shorter secrets are not redacted, because they would match ordinary text.
+/// Secrets shorter than this are not redacted, because they would match ordinary text. The caller of [`redact`] filters them out.
 pub(super) const SECRET_BYTES_MIN: usize = 8;
 
 /// The journal of the current run, with the state accumulated over all runs.
 #[derive(Debug)]
 pub(super) struct Journal {
     path: PathBuf,
-    /// Which agent program the session runs.
+    /// Which coding agent the session runs.
     kind: Kind,
     /// The number of bytes that are synced to disk.
     pub(super) length: u64,
@@ -44,12 +46,13 @@ pub(super) struct Journal {
     /// The number of turns that ended in earlier runs.
     pub(super) turns_before: u32,
     /// The newest checkpoint.
-    pub(super) last: Option<Mark>,
-    /// The newest permanent checkpoint. A checkpoint within a turn (`Why::Work`) is not permanent: only the newest of those is kept.
-    pub(super) base: Option<Mark>,
-    /// The most recent earlier run in which the program was started.
+    pub(super) newest_checkpoint: Option<CheckpointRecord>,
+    /// The newest permanent checkpoint. A checkpoint that is taken automatically within a turn is temporary: the next checkpoint
+    /// replaces it.
+    pub(super) permanent_checkpoint: Option<CheckpointRecord>,
+    /// The most recent earlier run in which the coding agent was started.
     pub(super) previous_run: Option<PreviousRun>,
-    /// Whether this run's journal has the record of the program's end.
+    /// Whether this run's journal has the record of the coding agent's end.
     pub(super) has_end: bool,
 }
 
@@ -57,11 +60,12 @@ pub(super) struct Journal {
 #[derive(Debug, Clone)]
 pub(super) struct PreviousRun {
     pub(super) epoch: u64,
+    /// The id of the runner that ran the coding agent. A *runner* is a command that the cluster runs on a host.
     pub(super) runner: String,
-    /// Whether the program was stopped within a turn, or `None` if its journal has no end.
-    pub(super) cut: Option<bool>,
-    /// Whether the program exited without being stopped.
-    pub(super) by_itself: bool,
+    /// Whether the coding agent was stopped within a turn, or `None` if the run's journal has no `Record::End`.
+    pub(super) stopped_within_turn: Option<bool>,
+    /// Whether the coding agent exited without being stopped.
+    pub(super) exited_by_itself: bool,
 }
 
 impl Journal {
@@ -69,7 +73,7 @@ impl Journal {
     pub(super) fn open(session_dir: &SessionDir, plan: &RunPlan) -> io::Result<Self> {
         let kind = plan.start.kind;
         let mut journal = Self {
-            path: session_dir.journal(plan.epoch),
+            path: session_dir.journal_path(plan.epoch),
             kind,
             length: 0,
             unwritten: Vec::new(),
@@ -77,24 +81,34 @@ impl Journal {
             reader: Reader::new(kind),
             turns: 0,
             turns_before: 0,
-            last: None,
-            base: None,
+            newest_checkpoint: None,
+            permanent_checkpoint: None,
             previous_run: None,
             has_end: false,
         };
-        // Each part is the journal of an earlier run, up to the offset at which it stops belonging to the conversation.
+        // `plan.parts` lists the journals of the earlier runs, each with the offset at which the next run resumed. Records after
+        // that offset are not part of the conversation. They can come from a run that kept going after the session had moved.
         for part in &plan.parts {
-            let mut earlier =
-                PreviousRun { epoch: part.epoch, runner: String::new(), cut: None, by_itself: false };
-            let mut program_has_run = false;
-            read(session_dir, *part, |record| {
+            let mut earlier = PreviousRun {
+                epoch: part.epoch,
+                runner: String::new(),
+                stopped_within_turn: None,
+                exited_by_itself: false,
+            };
+            let mut coding_agent_has_run = false;
+            for_each_record(session_dir, *part, |record| {
                 match &record {
                     Record::Begin(begin) => earlier.runner.clone_from(&begin.runner),
-                    // Epoch 0 is not a run: its journal holds what was imported or uploaded.
-                    Record::Totals(_) => program_has_run = part.epoch > 0,
-                    Record::End { cut, by_itself } => {
-                        (earlier.cut, earlier.by_itself) = (Some(*cut), *by_itself)
+                    // A run writes its first `Totals` record near the end of its preparation, before the coding agent starts. A
+                    // run that got this far counts as having started the coding agent.
+                    // Epoch 0 is not a run: its journal holds the data with which the session was created.
+                    Record::Totals(_) => coding_agent_has_run = part.epoch > 0,
+                    Record::End { cut: stopped_within_turn, by_itself } => {
+                        earlier.stopped_within_turn = Some(*stopped_within_turn);
+                        earlier.exited_by_itself = *by_itself;
                     }
+                    // Compute the size that each transcript has after `restore_transcripts` has rebuilt it. That function
+                    // writes the text of every line, followed by a newline.
                     Record::Line { file, text, .. } => {
                         *journal.offsets.entry(file.clone()).or_default() += text.len() as u64 + 1
                     }
@@ -103,16 +117,20 @@ impl Journal {
                 journal.apply(record);
                 Ok(())
             })?;
-            journal.previous_run = program_has_run.then_some(earlier).or(journal.previous_run);
+            journal.previous_run = coding_agent_has_run.then_some(earlier).or(journal.previous_run);
         }
-        (journal.base, journal.turns_before, journal.has_end) = (journal.last.clone(), journal.turns, false);
-        journal.length = read(session_dir, Point { epoch: plan.epoch, offset: u64::MAX }, |record| {
-            if let Record::Line { file, end, .. } = &record {
-                journal.offsets.insert(file.clone(), *end);
-            }
-            journal.apply(record);
-            Ok(())
-        })?;
+        // This run starts from the newest checkpoint of the earlier runs, so that checkpoint counts as permanent.
+        (journal.permanent_checkpoint, journal.turns_before, journal.has_end) =
+            (journal.newest_checkpoint.clone(), journal.turns, false);
+        // Now read the current run's own journal.
+        journal.length =
+            for_each_record(session_dir, Point { epoch: plan.epoch, offset: u64::MAX }, |record| {
+                if let Record::Line { file, end: offset_after_line, .. } = &record {
+                    journal.offsets.insert(file.clone(), *offset_after_line);
+                }
+                journal.apply(record);
+                Ok(())
+            })?;
         let file = OpenOptions::new().write(true).open(&journal.path)?;
         file.set_len(journal.length)?;
         file.sync_data()?;
@@ -124,18 +142,20 @@ impl Journal {
         match record {
             Record::Line { file, text, .. } => drop(self.reader.read(&file, text.as_bytes())),
             Record::Turn(turns) => self.turns = turns,
-            Record::Checkpoint(mark) => {
-                if mark.why != Why::Work {
-                    self.base = Some((*mark).clone());
+            Record::Checkpoint(checkpoint) => {
+                // `CheckpointReason::Work` marks a temporary checkpoint.
+                if checkpoint.why != CheckpointReason::Work {
+                    self.permanent_checkpoint = Some((*checkpoint).clone());
                 }
-                self.last = Some(*mark);
+                self.newest_checkpoint = Some(*checkpoint);
             }
             Record::End { .. } => self.has_end = true,
             Record::Begin(_) | Record::Said { .. } | Record::Totals(_) => {}
         }
     }
 
-    /// Appends records, followed by the totals. If writing fails, the records stay queued for the next write.
+    /// Appends records, followed by a `Totals` record that summarizes the conversation. If writing fails, the records stay queued
+    /// for the next write.
     pub(super) fn append(&mut self, records: impl IntoIterator<Item = Record>) -> io::Result<()> {
         for record in records {
             record.write(&mut self.unwritten);
@@ -157,11 +177,12 @@ impl Journal {
         Ok(())
     }
 
-    /// The summary of the conversation so far, without a time.
+    /// The summary of the conversation so far. Its timestamp `at_ms` is left at 0.
     pub(super) fn totals(&self) -> Totals {
         let summary = self.reader.summary();
         Totals {
             at_ms: 0,
+            // The coding agent's own id for the conversation.
             own_id: summary.own_id.unwrap_or_default(),
             title: summary.title,
             turns: self.turns,
@@ -169,20 +190,27 @@ impl Journal {
             input_tokens: summary.input_tokens,
             output_tokens: summary.output_tokens,
             cache_tokens: summary.cache_tokens,
-            files_changed: self.last.as_ref().map_or(0, |mark| mark.checkpoint.files_changed),
+            files_changed: self
+                .newest_checkpoint
+                .as_ref()
+                .map_or(0, |record| record.checkpoint.files_changed),
         }
     }
 
-    /// Appends the complete lines that the program has written since the last call.
-    pub(super) fn follow(&mut self, session_dir: &SessionDir, secrets: &[String]) -> io::Result<()> {
+    /// Appends the complete lines that the coding agent has written since the last call.
+    pub(super) fn append_new_transcript_lines(
+        &mut self,
+        session_dir: &SessionDir,
+        secrets: &[String],
+    ) -> io::Result<()> {
         self.sync()?;
-        // The transcripts are in the program's directory, `agent()`. They are accessed as `owner`, the Unix account of the files.
-        for (name, length) in session_dir.owner.transcripts(self.kind, session_dir.agent())? {
+        // The transcripts are in the coding agent's home directory. `owner` accesses them under the Unix account that owns them.
+        for (name, length) in session_dir.owner.transcripts(self.kind, session_dir.coding_agent_home())? {
             let mut end = self.offsets.get(&name).copied().unwrap_or(0);
             if length <= end {
                 continue;
             }
-            let file = session_dir.owner.open(&session_dir.agent().join(&name), Access::Read)?;
+            let file = session_dir.owner.open(&session_dir.coding_agent_home().join(&name), Access::Read)?;
             let (mut file, mut line) = (BufReader::new(file), Vec::new());
             file.seek(SeekFrom::Start(end))?;
             while file.read_until(b'\n', &mut line)? > 0
@@ -203,7 +231,8 @@ impl Journal {
         self.sync()
     }
 
-    /// Queues a transcript line, the messages in it, and the end of a turn if it ends one. `end` is the offset after the line in `file`.
+    /// Queues a record for a transcript line, and one for each message in that line. If the line ends a turn, a record for that
+    /// is queued too. `end` is the offset after the line in `file`.
     fn add_transcript_line(&mut self, file: &str, end: u64, text: String) {
         let entries = self.reader.read(file, text.as_bytes());
         self.offsets.insert(file.into(), end);
@@ -232,31 +261,33 @@ pub(super) fn redact(secrets: &[String], mut text: String) -> String {
     text
 }
 
-/// Calls `each` for every record of a journal up to `end`. Returns the length of the complete lines.
-pub(super) fn read(
+/// Calls `visit` for every record in the journal of `end.epoch`, up to `end.offset`. Each record is one line of the
+/// journal. Returns the total length of the complete records.
+pub(super) fn for_each_record(
     session_dir: &SessionDir,
     end: Point,
-    mut each: impl FnMut(Record) -> io::Result<()>,
+    mut visit: impl FnMut(Record) -> io::Result<()>,
 ) -> io::Result<u64> {
-    let mut file = BufReader::new(File::open(session_dir.journal(end.epoch))?.take(end.offset));
+    let mut file = BufReader::new(File::open(session_dir.journal_path(end.epoch))?.take(end.offset));
     let (mut line, mut length) = (Vec::new(), 0);
     while file.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
         length += line.len() as u64;
-        Record::read(&line).map_or(Ok(()), &mut each)?;
+        Record::read(&line).map_or(Ok(()), &mut visit)?;
         line.clear();
     }
     Ok(length)
 }
 
-/// Rewrites the program's transcripts from the journals (rule S2 in docs/protocol.md). Existing files may be incomplete, or hold
-/// lines that were written after the session had continued on another host. Nothing is lost by replacing them, because an earlier
-/// journal has their content.
+/// Rewrites the coding agent's transcripts from the journals (rule S2 in docs/protocol.md). The existing transcripts cannot be
+/// trusted. They might be incomplete. They might also hold extra lines, if an earlier run on this host kept going after the
+/// session had moved to another host. Replacing the transcripts loses nothing, because their lines were also recorded in the
+/// journal of the run that wrote them.
 pub(super) fn restore_transcripts(session_dir: &SessionDir, plan: &RunPlan) -> io::Result<()> {
-    let dir = session_dir.agent();
+    let dir = session_dir.coding_agent_home();
     session_dir.owner.clear_conversation(plan.start.kind, dir.clone())?;
     let mut open_transcript: Option<(String, File)> = None;
     for part in &plan.parts {
-        read(session_dir, *part, |record| {
+        for_each_record(session_dir, *part, |record| {
             let Record::Line { file, text, .. } = record else { return Ok(()) };
             let Some(path) = join_inside(&dir, &file) else { return Ok(()) };
             if open_transcript.as_ref().is_none_or(|(name, _)| *name != file) {

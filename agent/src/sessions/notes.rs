@@ -1,5 +1,6 @@
-//! Sends notes to the cluster. A note is the current summary of one session (activity, title, tokens, ...), which the cluster keeps
-//! in its replicated state. Pending notes are sent together, so that they become one entry in the Raft log.
+//! Sends notes about this host's sessions to the cluster. A *session* is one conversation of a coding agent. A *note* carries the
+//! current summary of one session, such as its activity, title and token counts. The cluster keeps the summaries in its
+//! replicated state. Queued notes are sent in batches, so that each batch becomes only one entry in the Raft log.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -11,24 +12,27 @@ use stratavore_proto::v1::{SessionNote, SessionNotes, SessionSummary};
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;
 
-use super::{Sessions, locked};
+use super::{Sessions, lock_ignoring_poison};
 
 /// A batch takes no further note once it has reached this size.
 const BATCH_BYTES: usize = 256 * 1024;
-/// Longer texts are truncated. The cluster stores even less of them.
+/// Each free-text field of a summary is truncated to this size. Nothing is lost by that, because the cluster truncates these
+/// fields further.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// The queue holds at most one note for each running session, because each sender waits for its note.
+/// The notes that have not been sent yet. The queue holds at most one note for each running session, because [`Self::submit`]
+/// does not return until its note has been handled.
 #[derive(Debug, Default)]
 pub(super) struct NoteQueue {
-    /// Each note with a sender. Dropping the sender tells [`Self::submit`] that the note has been handled.
-    waiting: Mutex<VecDeque<(SessionNote, oneshot::Sender<()>)>>,
+    /// Each note is paired with the sending half of a channel. Dropping that half tells [`Self::submit`] that the note has been
+    /// handled.
+    queued: Mutex<VecDeque<(SessionNote, oneshot::Sender<()>)>>,
     has_notes: Notify,
 }
 
 impl NoteQueue {
-    /// Queues a note, and returns when the cluster has committed or permanently refused it. `epoch` is the start of the session
-    /// that the summary is about, packed into one number.
+    /// Queues a note, and returns when the cluster has committed or permanently refused it. `epoch` identifies the run of the
+    /// session that the summary describes; a session gets a new epoch each time it is started.
     pub(super) async fn submit(&self, session: &str, epoch: u64, mut summary: SessionSummary) {
         for text in
             [&mut summary.detail, &mut summary.problem, &mut summary.title, &mut summary.last_sentence]
@@ -36,33 +40,40 @@ impl NoteQueue {
             text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
         }
         let (wake_on_drop, handled) = oneshot::channel();
-        let note =
-            SessionNote { session: session.into(), epoch: Some(names::epoch(epoch)), summary: Some(summary) };
-        locked(&self.waiting).push_back((note, wake_on_drop));
+        let note = SessionNote {
+            session: session.into(),
+            // An epoch is a position in the Raft log, and consists of two numbers. The `u64` packs them together, whereas the
+            // protobuf message has a field for each.
+            epoch: Some(names::unpack_epoch(epoch)),
+            summary: Some(summary),
+        };
+        lock_ignoring_poison(&self.queued).push_back((note, wake_on_drop));
         self.has_notes.notify_one();
         handled.await.ok();
     }
 
     /// Takes the next batch from the queue.
     fn take_batch(&self) -> (Vec<SessionNote>, Vec<oneshot::Sender<()>>) {
-        let (mut waiting, mut bytes) = (locked(&self.waiting), 0);
+        let (mut queued, mut bytes) = (lock_ignoring_poison(&self.queued), 0);
         std::iter::from_fn(|| {
             (bytes < BATCH_BYTES)
-                .then(|| waiting.pop_front())?
+                .then(|| queued.pop_front())?
                 .inspect(|(note, _)| bytes += note.encoded_len())
         })
         .unzip()
     }
 }
 
-/// Sends the queued notes, for as long as the agent runs.
-pub(super) async fn send(sessions: Arc<Sessions>) {
-    // The gateway is the node to which the agent is connected. An empty session and epoch 0 make calls for the whole host.
+/// Sends the queued notes, for as long as the host agent (this daemon) runs.
+pub(super) async fn send_queued_notes(sessions: Arc<Sessions>) {
+    // The gateway is the cluster node to which the host agent is connected. The arguments are a session id and an epoch. They are
+    // empty and 0 here, because these calls are not made for one particular session.
     let gateway = sessions.gateway("", 0);
     loop {
-        let (notes, _wake_on_drop) = sessions.notes.take_batch();
+        // `pending_summaries` is the `NoteQueue`. The senders are dropped at the end of this iteration, after the call.
+        let (notes, _wake_on_drop) = sessions.pending_summaries.take_batch();
         if notes.is_empty() {
-            sessions.notes.has_notes.notified().await;
+            sessions.pending_summaries.has_notes.notified().await;
         } else if let Err(error) = gateway.call_with_retry(Call::Notes(SessionNotes { notes })).await {
             warn!(%error, "the status of sessions cannot be reported");
         }

@@ -1,12 +1,15 @@
-//! The host agent's operations on files that a runner can change. Each operation is called a job. If the runner is isolated under
-//! its own Unix account, a [`worker`](super::worker) process performs the job under that account; otherwise this process does.
-//! Everything here blocks.
+//! The operations that the host agent (this daemon) performs on files that a runner can change. A *runner* is a command that this
+//! host runs for the cluster, and each operation is called a *job*. If the runner is isolated under its own Unix account, a
+//! [`worker`](super::worker) process performs the job under that account, so that the runner gains no access by planting
+//! symlinks. Otherwise this process performs the job. All functions here block.
 //!
-//! Several jobs concern checkpoints, the snapshots of a session's work tree. A vault is the local repository that holds their
-//! objects, and a pack is a file of such objects for the store on the nodes.
+//! Some jobs concern the coding agent, such as Claude Code, that the runner runs. In those jobs, `kind` says which coding agent
+//! it is, and `dir` is the directory with the coding agent's own files. A *session* is the coding agent's conversation together
+//! with its work tree.
 //!
-//! Other jobs concern the agent program, such as Claude Code, that the runner runs. In those jobs, `kind` says which program it is
-//! and `dir` is the directory with the program's own files.
+//! Other jobs concern *checkpoints*, the snapshots of a session's work tree. A *vault* is the local repository that holds the
+//! checkpoints' git objects. A *pack* is a file of such objects, which is uploaded to the cluster's nodes or downloaded from
+//! them.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, from_value, to_value};
 use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
-use stratavore_checkpoint::{Checkpoint, History, Pack, Settings, Take, Taken, Vault};
+use stratavore_checkpoint::{Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, Settings, Vault};
 
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
@@ -27,18 +30,20 @@ use super::worker::{Outcome, Workers};
 use super::{Error, session_dir};
 use crate::account::Account;
 
-/// The timeouts for a job on a few files, and for a job on a whole tree, for which git may need two hours.
+/// The timeout for a job on a few files.
 const SHORT_TIMEOUT: Duration = Duration::from_mins(1);
+/// The timeout for a job on a whole tree. It exceeds the two hours that a single git command is allowed to take.
 const LONG_TIMEOUT: Duration = Duration::from_hours(3);
 /// The name of the job that opens a file. It is not listed in `jobs!`, because its result is a file descriptor.
 const OPEN_JOB: &str = "open";
 
-/// Performs jobs as the owner of the files: a Unix account, or by default the agent itself.
+/// Performs jobs as the Unix account that owns the files. It holds that account's workers, or `None` if the files belong to the
+/// host agent's own account.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Owner(Option<Arc<Workers>>);
 
-/// For each listed function, generates a method of [`Owner`] that runs it as the files' owner. Also generates [`perform`], with
-/// which a worker runs a job by its name.
+/// For each listed function, generates a method of [`Owner`] with the same name that runs the function as the files' owner. Also
+/// generates [`perform`], which a worker calls to run the job with a given name.
 macro_rules! jobs {
     ($($timeout:ident $name:ident($($argument:ident: $type:ty),+) -> $outcome:ty;)*) => {
         impl Owner {
@@ -67,14 +72,16 @@ macro_rules! jobs {
 jobs! {
     SHORT_TIMEOUT status(kind: Kind, dir: PathBuf) -> Status;
     SHORT_TIMEOUT transcripts(kind: Kind, dir: PathBuf) -> Vec<(String, u64)>;
-    SHORT_TIMEOUT questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Vec<QuestionState>;
-    SHORT_TIMEOUT deliver_answer(dir: PathBuf, key: String, answer: Answer) -> ();
-    SHORT_TIMEOUT forget_question(dir: PathBuf, key: String) -> ();
-    SHORT_TIMEOUT post_terminal_question(dir: PathBuf, what: String) -> ();
+    SHORT_TIMEOUT questions(kind: Kind, dir: PathBuf, known_keys: Vec<String>) -> Vec<QuestionState>;
+    SHORT_TIMEOUT deliver_answer(dir: PathBuf, question_key: String, answer: Answer) -> ();
+    SHORT_TIMEOUT forget_question(dir: PathBuf, question_key: String) -> ();
+    SHORT_TIMEOUT post_terminal_question(dir: PathBuf, description: String) -> ();
     SHORT_TIMEOUT clear_conversation(kind: Kind, dir: PathBuf) -> ();
     SHORT_TIMEOUT install_home(content: Vec<u8>, dir: PathBuf) -> ();
-    SHORT_TIMEOUT install_memory(changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> ();
-    SHORT_TIMEOUT changed_memory(dir: PathBuf, record: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
+    // These two jobs are defined in the module `memory`. They concern the notes that a coding agent keeps across conversations.
+    // `record_file` holds the notes as of their last upload or download, so that later changes can be found.
+    SHORT_TIMEOUT install_memory(changes: Vec<Change>, dir: PathBuf, record_file: PathBuf) -> ();
+    SHORT_TIMEOUT changed_memory(dir: PathBuf, record_file: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
     SHORT_TIMEOUT settings(tree: PathBuf) -> Settings;
     SHORT_TIMEOUT create_dir(dir: PathBuf) -> ();
     SHORT_TIMEOUT rename(from: PathBuf, to: PathBuf) -> ();
@@ -83,15 +90,15 @@ jobs! {
     LONG_TIMEOUT remove(dir: PathBuf) -> ();
     LONG_TIMEOUT remove_tree(tree: PathBuf) -> ();
     LONG_TIMEOUT worktree(source: PathBuf, tree: PathBuf, branch: String) -> ();
-    LONG_TIMEOUT take(checkpoint_source: CheckpointSource, histories: Vec<History>, status_writer: StatusWriter) -> Option<Taken>;
+    LONG_TIMEOUT take(checkpoint_source: CheckpointSource, histories: Vec<History>, status_writer: StatusWriter) -> Option<NewCheckpoint>;
     LONG_TIMEOUT missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
     LONG_TIMEOUT restore(target: RestoreTarget, checkpoint: Checkpoint, status_writer: StatusWriter) -> ();
-    LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, present: Checkpoint, tree: PathBuf) -> ();
+    LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }
 
 impl Owner {
-    pub(super) fn of(account: Option<&Account>) -> Self {
+    pub(super) fn for_account(account: Option<&Account>) -> Self {
         Self(account.map(|account| Arc::new(Workers::new(account.clone()))))
     }
 
@@ -103,7 +110,8 @@ impl Owner {
     pub(super) fn open(&self, path: &Path, access: Access) -> io::Result<File> {
         let Some(workers) = &self.0 else { return open(path, access) };
         let (_, file) = workers.call(OPEN_JOB, to_value((path, access))?, SHORT_TIMEOUT)?;
-        file.ok_or_else(|| io::Error::other("the agent has too many open files"))
+        // The kernel drops the descriptor that the worker sent if this process cannot open any more files.
+        file.ok_or_else(|| io::Error::other("the host agent has too many open files"))
     }
 }
 
@@ -120,11 +128,12 @@ pub(super) enum Access {
 pub(super) struct CheckpointSource {
     pub(super) vault: PathBuf,
     pub(super) tree: PathBuf,
-    /// The kind of agent program, and the session's directory for that program's own files.
+    /// The kind of coding agent, and the session's directory for the coding agent's own files.
     pub(super) agent: Option<(Kind, PathBuf)>,
-    /// The newest permanent checkpoint, on which the new one builds.
+    /// The newest permanent checkpoint, on which the new checkpoint builds. Checkpoints that are taken automatically while the
+    /// coding agent works are temporary: the next checkpoint replaces them. All others are permanent.
     pub(super) base: Option<Checkpoint>,
-    /// The newest checkpoint, which may be a temporary one.
+    /// The newest checkpoint, whether permanent or temporary.
     pub(super) last: Option<Checkpoint>,
     /// Changed files that contain one of these values are left out.
     pub(super) secrets: Vec<String>,
@@ -135,7 +144,7 @@ pub(super) struct CheckpointSource {
 pub(super) struct RestoreTarget {
     pub(super) vault: PathBuf,
     pub(super) tree: PathBuf,
-    /// The session's directory for the agent program's own files.
+    /// The session's directory for the coding agent's own files.
     pub(super) agent: PathBuf,
     /// The new git branch on which the restored tree is put, if any.
     pub(super) branch: Option<String>,
@@ -149,7 +158,7 @@ fn open(path: &Path, access: Access) -> io::Result<File> {
         Access::Replace => options.create(true).write(true).truncate(true),
     };
     path.parent().filter(|_| access != Access::Read).map_or(Ok(()), fs::create_dir_all)?;
-    // Opening a pipe would wait for its other end.
+    // Without `O_NONBLOCK`, opening a named pipe would block until another process opened its other end.
     let file = options.custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)?;
     if file.metadata()?.is_file() {
         Ok(file)
@@ -158,43 +167,47 @@ fn open(path: &Path, access: Access) -> io::Result<File> {
     }
 }
 
+/// Reads the coding agent's status, such as whether it is working or waiting.
 fn status(kind: Kind, dir: PathBuf) -> Result<Status, Error> {
     Ok(kind.status(&dir))
 }
 
-/// Lists the questions that the program has put to a person. `known` holds the keys of those that the caller has already read.
-fn questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Result<Vec<QuestionState>, Error> {
-    Ok(questions::list(kind, &dir, &known))
+/// Lists the questions that the coding agent has asked a person. `known_keys` identifies the questions that the caller has
+/// already read.
+fn questions(kind: Kind, dir: PathBuf, known_keys: Vec<String>) -> Result<Vec<QuestionState>, Error> {
+    Ok(questions::list(kind, &dir, &known_keys))
 }
 
-fn deliver_answer(dir: PathBuf, key: String, answer: Answer) -> Result<(), Error> {
-    questions::deliver(&dir, &key, &answer).map_err(|error| Error::Failed(error.to_string()))
+fn deliver_answer(dir: PathBuf, question_key: String, answer: Answer) -> Result<(), Error> {
+    questions::deliver(&dir, &question_key, &answer).map_err(|error| Error::Failed(error.to_string()))
 }
 
-fn forget_question(dir: PathBuf, key: String) -> Result<(), Error> {
-    questions::remove(&dir, &key);
+fn forget_question(dir: PathBuf, question_key: String) -> Result<(), Error> {
+    questions::remove(&dir, &question_key);
     Ok(())
 }
 
-/// Creates a question for a dialog that the program shows only on its terminal.
-fn post_terminal_question(dir: PathBuf, what: String) -> Result<(), Error> {
-    questions::post_terminal_question(&dir, &what).map_err(|error| Error::Failed(error.to_string()))
+/// Adds a question to those that [`questions()`] lists. It tells people that the coding agent is waiting at a dialog that appears
+/// only on its terminal.
+fn post_terminal_question(dir: PathBuf, description: String) -> Result<(), Error> {
+    questions::post_terminal_question(&dir, &description).map_err(|error| Error::Failed(error.to_string()))
 }
 
-/// Lists the transcripts with their lengths.
+/// Lists the names of the coding agent's transcript files, each with its length in bytes.
 fn transcripts(kind: Kind, dir: PathBuf) -> Result<Vec<(String, u64)>, Error> {
-    let with_length = |name: String| fs::metadata(dir.join(&name)).ok().map(|found| (name, found.len()));
+    let with_length =
+        |name: String| fs::metadata(dir.join(&name)).ok().map(|metadata| (name, metadata.len()));
     Ok(kind.transcripts(&dir).into_iter().filter_map(with_length).collect())
 }
 
-/// Removes the transcripts, and the files that describe an earlier run of the program.
+/// Removes the transcripts, and the files that describe an earlier run of the coding agent.
 fn clear_conversation(kind: Kind, dir: PathBuf) -> Result<(), Error> {
     fs::create_dir_all(&dir)?;
     stratavore_adapter::remove_run_state(&dir);
     Ok(kind.transcripts(&dir).iter().try_for_each(|name| fs::remove_file(dir.join(name)))?)
 }
 
-/// Unpacks the person's own settings for the program into `dir`.
+/// Unpacks `content` into `dir`. `content` is a serialized [`Home`]: the user's personal settings for the coding agent.
 fn install_home(content: Vec<u8>, dir: PathBuf) -> Result<(), Error> {
     Home::from_bytes(&content)
         .and_then(|home| home.install(&dir))
@@ -224,55 +237,62 @@ fn remove_packs(vault: PathBuf, packs: Vec<Pack>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Removes a directory with all its contents.
 fn remove(dir: PathBuf) -> Result<(), Error> {
-    Ok(session_dir::remove(&dir)?)
+    Ok(session_dir::force_remove_dir(&dir)?)
 }
 
 /// Removes a work tree, and the temporary directories that an interrupted restore has left beside it.
 fn remove_tree(tree: PathBuf) -> Result<(), Error> {
     let siblings = tree.with_file_name("").read_dir()?.flatten();
     let leftovers = siblings.filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"));
-    Ok(leftovers.map(|entry| entry.path()).chain([tree]).try_for_each(|dir| session_dir::remove(&dir))?)
+    Ok(leftovers
+        .map(|entry| entry.path())
+        .chain([tree])
+        .try_for_each(|dir| session_dir::force_remove_dir(&dir))?)
 }
 
-/// Makes `tree` a clone of `source` on a new branch.
+/// Creates the work tree `tree` as a clone of the repository `source`, on a new branch.
 fn worktree(source: PathBuf, tree: PathBuf, branch: String) -> Result<(), Error> {
-    Ok(stratavore_checkpoint::worktree(&source, &tree, &branch)?)
+    Ok(stratavore_checkpoint::clone_work_tree(&source, &tree, &branch)?)
 }
 
-/// Takes a checkpoint, or returns `None` if nothing has changed since the last one.
+/// Takes a checkpoint, or returns `None` if nothing has changed since the last one. `histories` describes the packs of commit
+/// history that the cluster already stores for the project. The checkpoint can reuse them, so that the same commits are not
+/// uploaded again. `status_writer` receives progress messages.
 fn take(
     checkpoint_source: CheckpointSource,
     histories: Vec<History>,
     status_writer: StatusWriter,
-) -> Result<Option<Taken>, Error> {
+) -> Result<Option<NewCheckpoint>, Error> {
     let CheckpointSource { vault, tree, agent, base, last, secrets } = &checkpoint_source;
     let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
-    let agent_files = &agent.as_ref().map(|(kind, dir)| kind.agent_files(dir)).unwrap_or_default();
+    let agent_files = &agent.as_ref().map(|(kind, dir)| kind.files_to_checkpoint(dir)).unwrap_or_default();
     let (base, last) = (base.as_ref(), last.as_ref());
-    let take = Take { tree, agent_dir, agent_files, base, last, histories: &histories, secrets };
-    Ok(Vault::open(vault)?.take(&take, &|step| status_writer.step(step))?)
+    let request =
+        CheckpointRequest { tree, agent_dir, agent_files, base, last, histories: &histories, secrets };
+    Ok(Vault::open(vault)?.take(&request, &|step| status_writer.report_checkpoint_step(step))?)
 }
 
-/// The packs that the checkpoint needs and that the vault does not have yet.
+/// Returns the packs that the checkpoint needs and that the vault does not have yet.
 fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
-    Ok(Vault::open(&vault)?.missing(&checkpoint))
+    Ok(Vault::open(&vault)?.missing_packs(&checkpoint))
 }
 
 fn restore(
-    RestoreTarget { vault, tree, agent, branch }: RestoreTarget,
+    RestoreTarget { vault, tree, agent: agent_dir, branch }: RestoreTarget,
     checkpoint: Checkpoint,
     status_writer: StatusWriter,
 ) -> Result<(), Error> {
     let vault = Vault::open(&vault)?;
-    vault.restore(&checkpoint, &tree, &|step| status_writer.step(step))?;
-    vault.restore_agent_files(&checkpoint, &agent)?;
-    Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::branch(&tree, &branch))?)
+    vault.restore(&checkpoint, &tree, &|step| status_writer.report_checkpoint_step(step))?;
+    vault.restore_agent_files(&checkpoint, &agent_dir)?;
+    Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::switch_to_new_branch(&tree, &branch))?)
 }
 
-/// Changes the files in `tree` from the checkpoint `present` to the checkpoint `to`.
-fn rewind(vault: PathBuf, to: Checkpoint, present: Checkpoint, tree: PathBuf) -> Result<(), Error> {
-    Ok(Vault::open(&vault)?.rewind(&to, &present, &tree)?)
+/// Changes the files in `tree` from the checkpoint `current` to the checkpoint `to`.
+fn rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> Result<(), Error> {
+    Ok(Vault::open(&vault)?.rewind(&to, &current, &tree)?)
 }
 
 /// Drops the locally created objects that neither checkpoint in `keep` needs.

@@ -1,36 +1,44 @@
-//! Prepares one run of a session before its program, such as Claude Code, starts: brings the conversation, the user's settings and
-//! the work tree to this host. If the host's agent is killed meanwhile, the next agent starts over, so each step must cope with
-//! having been done already. A run is identified by its epoch. A turn is one message with all that the program does about it.
+//! Prepares one run of a session, by bringing the conversation, the user's settings and the work tree to this host.
 //!
-//! The conversation comes from the journals (append-only logs) of the session's earlier runs, and the tree from a checkpoint (a
-//! snapshot). The store on the nodes has both. The result is recorded in the run's plan, which the runner reads.
+//! A *session* is one conversation of a coding agent, such as Claude Code, together with its files. A *turn* is one message to
+//! the coding agent and all the work that it does in response. The coding agent runs as a *runner*, a command that the cluster
+//! supervises. Each start of the runner is a *run* of the session, and is identified by a number, its *epoch*. A session outlives
+//! its runners: if its runner has ended, resuming the session creates a new one.
+//!
+//! The conversation comes from the *journals* (append-only logs) of earlier runs, and the tree from a *checkpoint* (a snapshot of
+//! the files). The cluster's nodes keep both in their *store*. The preparation fills in the run's *plan*, a file that says how to
+//! start the coding agent.
+//!
+//! If the host agent (this daemon) is killed during the preparation, it starts over after its restart. Each step must therefore
+//! be safe to repeat.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::{Kind, Mode};
 use stratavore_checkpoint::Checkpoint;
-use stratavore_journal::{Mark, Point, Record, Why, names, remote};
+use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{OpenStay, Workspace};
 
 use super::journal::{self, Journal};
 use super::owner::RestoreTarget;
-use super::{Error, Gateway, RunPlan, SessionDir, SessionRun, Sessions, blocking, memory, now_ms};
+use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, memory, now_ms, run_blocking};
 
-/// How long the previous host may take to store the end of its run, as long as that host is reachable.
+/// The longest wait for the previous run's host to upload its remaining data. There is no wait if that host is unreachable.
 const PREVIOUS_HOST_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-// The parts of the message that tells the program to continue an interrupted turn.
-const MOVED: &str = "Continue. The session was moved to another machine.";
-const INTERRUPTED: &str = "Continue. The session was interrupted and has been started again.";
-const LACK_OF_MEMORY: &str = " It was stopped because its machine ran short of memory.";
+// The parts of the message that tells the coding agent to continue an interrupted turn.
+const MOVED_TEXT: &str = "Continue. The session was moved to another machine.";
+const INTERRUPTED_TEXT: &str = "Continue. The session was interrupted and has been started again.";
+const LACK_OF_MEMORY_TEXT: &str = " It was stopped because its machine ran short of memory.";
 
 struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
     session_dir: &'a SessionDir,
-    /// Makes this run's calls to a node. Its `status_writer` writes to the runner's terminal.
-    gateway: &'a Gateway,
+    /// Makes this run's calls to the gateway, the node that this host is connected to. `gateway.status_writer` writes to the
+    /// runner's terminal.
+    gateway: &'a GatewayClient,
     plan: RunPlan,
     /// The records to append to the new journal.
     records: Vec<Record>,
@@ -41,35 +49,41 @@ pub(super) async fn prepare(
     sessions: &Arc<Sessions>,
     session_dir: &SessionDir,
     plan: RunPlan,
-    gateway: &Gateway,
+    gateway: &GatewayClient,
 ) -> Result<RunPlan, Error> {
-    // The data of earlier runs on this host must be in the store before a node decides where the conversation ends.
+    // A node will decide from the store's contents where the conversation continues, so first upload what earlier runs have left
+    // on this host.
     if let Err(error) = Box::pin(sessions.upload_missing_runs(session_dir)).await {
         gateway
             .status_writer
-            .write_line(&format!("its last run on this host is not completely stored: {error}"));
+            .write_line(&format!("the session's last run on this host is not completely stored: {error}"));
     }
     let mut preparation = Preparation { sessions, session_dir, gateway, plan, records: Vec::new() };
     let journal = preparation.fetch_conversation().await?;
     if preparation.plan.after_lack_of_memory {
-        preparation.note("it was stopped because its host ran short of memory, and is now resuming".into());
+        preparation.show_and_record_note(
+            "the session was stopped because its host ran short of memory, and is now resuming".into(),
+        );
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
     preparation.install_user_files().await?;
     preparation.choose_first_message(&journal, is_same_tree);
     let Preparation { plan, records, .. } = preparation;
     let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
-    // `journal.last` is the newest checkpoint.
-    let has_checkpoint =
-        session_run.journal(|_, journal| journal.append(records).map(|()| journal.last.is_some())).await?;
-    if !has_checkpoint && let Err(error) = session_run.checkpoint(Why::Start).await {
+    let has_checkpoint = session_run
+        .with_journal(|_, journal| journal.append(records).map(|()| journal.newest_checkpoint.is_some()))
+        .await?;
+    if !has_checkpoint && let Err(error) = session_run.save_checkpoint(CheckpointReason::Start).await {
         gateway
             .status_writer
             .write_line(&format!("the files are not stored, so they exist on this host only: {error}"));
     }
-    // Report the tokens that the transcripts already hold, and wait until the model proxy knows what the session may spend.
-    let force = true;
-    session_run.journal(move |session_run, _| session_run.estimate(force)).await?;
+    // For budgets, record how many model tokens the conversation has used so far. Then wait until the proxy, which forwards the
+    // coding agent's requests to the model, knows how much the session is allowed to spend.
+    let even_without_new_turn = true;
+    session_run
+        .with_journal(move |session_run, _| session_run.record_token_counts(even_without_new_turn))
+        .await?;
     gateway
         .cancellation
         .run_until_cancelled(sessions.meter.flush(&plan.runner))
@@ -80,41 +94,45 @@ pub(super) async fn prepare(
 
 impl Preparation<'_> {
     /// Shows a message on the runner's terminal, and adds it to the conversation.
-    fn note(&mut self, text: String) {
+    fn show_and_record_note(&mut self, text: String) {
         self.gateway.status_writer.write_line(&text);
         self.records.push(Record::Said { role: "note".into(), text });
     }
 
-    /// Asks a node where the conversation continues, downloads the earlier journals, and writes the program's transcripts from
-    /// them.
+    /// Asks a node where the conversation continues, downloads the earlier journals, and rebuilds the coding agent's own
+    /// transcript files from them. Returns this run's journal.
     async fn fetch_conversation(&mut self) -> Result<Journal, Error> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let first_record = loop {
-            // With `impatient`, the node no longer waits for data that the previous host has not stored.
+            // `OpenStay` asks for the first record of this run's journal. The call fails with `Transient` while the previous host
+            // is still uploading, unless `impatient` is set.
             match self
                 .gateway
-                .call_once(Call::Open(OpenStay { impatient: began.elapsed() > PREVIOUS_HOST_TIMEOUT }))
+                .call_once(Call::Open(OpenStay { impatient: started_at.elapsed() > PREVIOUS_HOST_TIMEOUT }))
                 .await
             {
-                Err(Error::Transient(why)) => self.gateway.status_writer.report_wait(&why),
+                Err(Error::Transient(reason)) => self.gateway.status_writer.report_wait(&reason),
                 answer => break answer?.data,
             }
-            tokio::time::sleep(RETRY_DELAY + began.elapsed().min(PREVIOUS_HOST_TIMEOUT) / 32).await;
+            // The delay grows with the time already spent waiting.
+            tokio::time::sleep(RETRY_DELAY + started_at.elapsed().min(PREVIOUS_HOST_TIMEOUT) / 32).await;
         };
         let Some(Record::Begin(begin)) = Record::read(&first_record) else {
             return Err(Error::Failed(
-                "the node's answer cannot be read; is this agent older than the nodes?".into(),
+                "the node's answer cannot be read; is this host agent older than the nodes?".into(),
             ));
         };
-        let journal_path = self.session_dir.journal(self.plan.epoch);
+        let journal_path = self.session_dir.journal_path(self.plan.epoch);
         if !journal_path.metadata().is_ok_and(|meta| meta.len() >= first_record.len() as u64) {
             tokio::fs::write(journal_path, first_record).await?;
         }
+        // `person` is the user whose session this is.
         self.plan.person = begin.person;
-        // Each journal names the one that it continues. Follow that chain back to the first.
-        let mut next = begin.after;
-        while let Some(part) = next {
-            let path = self.session_dir.journal(part.epoch);
+        // Each journal names its predecessor, and the offset up to which the predecessor belongs to the conversation. Follow that
+        // chain back to the first journal, and list the predecessors in `plan.parts`.
+        let mut predecessor = begin.after;
+        while let Some(part) = predecessor {
+            let path = self.session_dir.journal_path(part.epoch);
             remote::download(
                 self.gateway,
                 &names::journal(&self.session_dir.session, part.epoch),
@@ -123,8 +141,9 @@ impl Preparation<'_> {
             )
             .await?;
             self.plan.parts.insert(0, part);
-            next =
-                blocking(move || read_predecessor(&path)).await?.filter(|before| before.epoch < part.epoch);
+            predecessor = run_blocking(move || read_predecessor(&path))
+                .await?
+                .filter(|earlier| earlier.epoch < part.epoch);
         }
         let (session_dir, plan) = (self.session_dir.clone(), self.plan.clone());
         self.sessions
@@ -138,71 +157,79 @@ impl Preparation<'_> {
     /// Finds or creates the work tree. Returns whether it is the tree that the previous run left on this host.
     async fn prepare_tree(&mut self, journal: &Journal) -> Result<bool, Error> {
         let workspace = Workspace::try_from(self.plan.workspace).unwrap_or_default();
-        // A session that is isolated under a Unix account works in the project's own directory only if the user has asked for that.
-        let in_place = workspace == Workspace::Path
+        // `workspace` says where the tree comes from. `Path` means that the session works directly in the project's directory.
+        // That is also the default here, unless the session runs under a separate Unix account (`plan.account`).
+        let uses_project_dir = workspace == Workspace::Path
             || (workspace == Workspace::Unspecified && self.plan.account.is_none());
-        let previous_epoch = journal.previous_run.as_ref().map(|before| before.epoch);
+        let previous_epoch = journal.previous_run.as_ref().map(|run| run.epoch);
         let previous_plan = self
             .session_dir
-            .plans()
+            .read_plans()
             .into_iter()
             .find(|plan| Some(plan.epoch) == previous_epoch && plan.has_tree());
         let previous_plan = previous_plan.filter(|previous_plan| previous_plan.account == self.plan.account);
-        if let Some(previous_plan) =
-            previous_plan.filter(|previous_plan| in_place || self.session_dir.owns(&previous_plan.start.tree))
+        if let Some(previous_plan) = previous_plan
+            .filter(|previous_plan| uses_project_dir || self.session_dir.owns_tree(&previous_plan.start.tree))
         {
             self.plan.start.tree = previous_plan.start.tree;
             return Ok(true);
         }
         Box::pin(self.clear_old_tree()).await?;
         // `owner` performs file operations as the Unix user that owns the session's files.
-        let (source, session_tree, owner) =
-            (self.plan.workdir.clone(), self.session_dir.tree(), self.session_dir.owner.clone());
+        let (project_dir, session_tree, owner) =
+            (self.plan.workdir.clone(), self.session_dir.tree_dir(), self.session_dir.owner.clone());
         let branch = format!("stratavore/{}", self.plan.start.name);
         self.plan.start.tree.clone_from(&session_tree);
         self.warn_of_lost_changes(journal);
-        // Use the newest checkpoint if there is one. Otherwise the tree comes from `source`, the project's directory, or starts empty.
-        match journal.last.clone() {
-            Some(mark) => self.restore(mark.checkpoint, previous_epoch.is_none().then_some(branch)).await?,
-            None if workspace == Workspace::Scratch => {
-                blocking(move || owner.create_dir(session_tree)).await?
+        // Use the newest checkpoint if there is one. Otherwise the tree comes from the project's directory, or starts empty.
+        match journal.newest_checkpoint.clone() {
+            // Only the session's first run creates its git branch. A first run already has a checkpoint if, for example, the
+            // session is a fork of another, or its files were uploaded by `launch --from`.
+            Some(newest) => {
+                self.restore(newest.checkpoint, previous_epoch.is_none().then_some(branch)).await?
             }
-            None if !source.is_dir() => {
+            None if workspace == Workspace::Scratch => {
+                run_blocking(move || owner.create_dir(session_tree)).await?
+            }
+            None if !project_dir.is_dir() => {
                 self.gateway
                     .status_writer
-                    .write_line(&format!("this host has no {}: fetching it", source.display()));
+                    .write_line(&format!("this host has no {}: fetching it", project_dir.display()));
                 // `Borrow` asks the cluster for a checkpoint of the project's directory.
                 let checkpoint: Checkpoint =
                     serde_json::from_slice(&self.gateway.call_with_retry(Call::Borrow(true)).await?.data)?;
                 self.restore(checkpoint.clone(), Some(branch)).await?;
-                self.records.push(Record::Checkpoint(Box::new(Mark {
+                self.records.push(Record::Checkpoint(Box::new(CheckpointRecord {
                     turn: journal.turns,
-                    why: Why::Start,
+                    why: CheckpointReason::Start,
                     at_ms: now_ms(),
                     checkpoint,
                 })));
             }
-            // `check_tree` refuses a directory that contains credentials, which must not be copied.
-            None if in_place || self.sessions.check_tree(&source).is_err() => {
-                self.plan.start.tree = source;
+            // Work directly in the project's directory if that was chosen above, or if a copy of it would contain credentials.
+            None if uses_project_dir || self.sessions.check_excludes_credentials(&project_dir).is_err() => {
+                self.plan.start.tree = project_dir;
                 return Ok(false);
             }
             None => {
-                let made =
-                    self.sessions.run_tree_job(move || owner.worktree(source, session_tree, branch)).await;
-                made.map_err(|error| match &self.plan.account {
+                let clone_result = self
+                    .sessions
+                    .run_tree_job(move || owner.worktree(project_dir, session_tree, branch))
+                    .await;
+                clone_result.map_err(|error| match &self.plan.account {
                     Some(account) => Error::Failed(format!(
-                        "{error}; next: let uid {} read the project's directory, or launch with --from",
+                        "{error}; next: let uid {} read the project's directory, or launch with --from to upload the files",
                         account.uid
                     )),
                     None => error,
                 })?;
             }
         }
+        // The project's configuration file in the tree can specify a setup step.
         let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
-        match blocking(move || owner.settings(tree)).await {
+        match run_blocking(move || owner.settings(tree)).await {
             Ok(settings) => self.plan.setup = settings.setup,
-            Err(error) => self.note(error.to_string()),
+            Err(error) => self.show_and_record_note(error.to_string()),
         }
         Ok(false)
     }
@@ -210,25 +237,27 @@ impl Preparation<'_> {
     /// Moves the tree of an earlier run out of the way. That tree is deleted only if the store has all its files; otherwise it is
     /// renamed.
     async fn clear_old_tree(&self) -> Result<(), Error> {
-        let session_tree = self.session_dir.tree();
+        let session_tree = self.session_dir.tree_dir();
         let earlier_plans: Vec<_> = self
             .session_dir
-            .plans()
+            .read_plans()
             .into_iter()
             .filter(|plan| plan.ready && plan.start.tree == session_tree)
             .collect();
-        // The renamed tree already exists if the previous agent was killed in this function.
-        let moved = earlier_plans.last().map(|last| session_tree.with_extension(last.epoch.to_string()));
-        let mut renamed_tree = moved.filter(|moved| moved.exists()).unwrap_or_default();
+        // The tree might have been renamed already, if the host agent was killed during an earlier call of this function.
+        let rename_target =
+            earlier_plans.last().map(|last| session_tree.with_extension(last.epoch.to_string()));
+        let mut renamed_tree = rename_target.filter(|path| path.exists()).unwrap_or_default();
         if let Some(last) = earlier_plans.last().filter(|last| last.has_tree()) {
             let stored = self.sessions.ensure_stored_checkpoint(self.session_dir, last.clone()).await;
             if !stored.is_ok_and(|checkpoint| checkpoint.left_out.is_empty()) {
                 renamed_tree = session_tree.with_extension(last.epoch.to_string());
                 let (owner, from, to) =
                     (self.session_dir.owner.clone(), session_tree.clone(), renamed_tree.clone());
-                blocking(move || owner.rename(from, to)).await?;
+                run_blocking(move || owner.rename(from, to)).await?;
             }
         }
+        // Write the old tree's new path into the earlier plans. The path is empty if the tree is deleted instead of renamed.
         for mut plan in earlier_plans {
             plan.start.tree.clone_from(&renamed_tree);
             self.session_dir.save(&plan).await?;
@@ -237,53 +266,71 @@ impl Preparation<'_> {
         self.sessions.run_tree_job(move || owner.remove_tree(session_tree)).await
     }
 
-    /// Fetches a checkpoint and writes it into the session's tree.
+    /// Fetches a checkpoint and writes it into the session's tree. `branch` names a git branch to create there.
     async fn restore(&mut self, checkpoint: Checkpoint, branch: Option<String>) -> Result<(), Error> {
         if !checkpoint.left_out.is_empty() {
-            self.note(format!("not brought along: {}", checkpoint.left_out.join(", ")));
+            self.show_and_record_note(format!(
+                "left out of the checkpoint, and therefore missing here: {}",
+                checkpoint.left_out.join(", ")
+            ));
         }
-        let (session_dir, status_writer) = (self.session_dir.clone(), self.gateway.status_writer.for_job());
+        let (session_dir, status_writer) =
+            (self.session_dir.clone(), self.gateway.status_writer.clone_for_file_operation());
+        // The vault is the local repository that holds the checkpoints' git objects. They are downloaded as git packs.
         let target = RestoreTarget {
-            vault: session_dir.vault(),
-            tree: session_dir.tree(),
-            agent: session_dir.agent(),
+            vault: session_dir.vault_dir(),
+            tree: session_dir.tree_dir(),
+            agent: session_dir.coding_agent_home(),
             branch,
         };
         let restore = move |checkpoint| session_dir.owner.restore(target, checkpoint, status_writer);
-        self.sessions.with_fetched(self.gateway, (self.session_dir, &self.plan), checkpoint, restore).await
+        self.sessions
+            .with_downloaded_packs(self.gateway, (self.session_dir, &self.plan), checkpoint, restore)
+            .await
     }
 
     /// Warns the user if the newest checkpoint lacks changes that the session has made.
     fn warn_of_lost_changes(&mut self, journal: &Journal) {
-        let Some(before) = &journal.previous_run else { return };
-        let Some(mark) = &journal.last else {
-            return self
-                .note("no checkpoint was stored: what the session has done to files is missing here".into());
-        };
-        // `cut` is `None` if the previous run's journal has no end. `Why::Work` marks a checkpoint from the middle of a turn.
-        if before.cut.is_none() || mark.why == Why::Work || mark.turn < journal.turns {
-            let when = humantime::format_rfc3339_seconds(
-                std::time::UNIX_EPOCH + Duration::from_millis(mark.at_ms.min(now_ms())),
+        let Some(previous_run) = &journal.previous_run else { return };
+        let Some(newest) = &journal.newest_checkpoint else {
+            return self.show_and_record_note(
+                "no checkpoint was stored: what the session has done to files is missing here".into(),
             );
-            let (turn, turns) = (mark.turn, journal.turns);
-            self.note(format!(
-                "its last host did not store its final state: the files date from {when}, after {turn} of {turns} turns; later changes are missing"
+        };
+        // Changes can be missing in three cases: the previous run's journal has no end record (`stopped_within_turn` is `None`),
+        // the checkpoint was taken in the middle of a turn (`Work`), or more turns followed the checkpoint.
+        if previous_run.stopped_within_turn.is_none()
+            || newest.why == CheckpointReason::Work
+            || newest.turn < journal.turns
+        {
+            let when = humantime::format_rfc3339_seconds(
+                std::time::UNIX_EPOCH + Duration::from_millis(newest.at_ms.min(now_ms())),
+            );
+            let (turn, turns) = (newest.turn, journal.turns);
+            self.show_and_record_note(format!(
+                "the previous host did not store the session's final state: the files date from {when}, after {turn} of {turns} turns; later changes are missing"
             ));
         }
     }
 
-    /// Installs the user's settings for the agent program, and the program's memory files.
+    /// Installs the user's settings for the coding agent, and its memory files (the notes that it keeps across conversations).
     async fn install_user_files(&mut self) -> Result<(), Error> {
-        // `home` is the name under which the store has the user's settings.
+        // `plan.home` is the name of the user's settings archive in the store, or empty if there is none.
         if !self.plan.home.is_empty() {
-            let content = remote::get_all(self.gateway, &names::shared(&self.plan.project, &self.plan.home))
-                .await?
-                .pop();
-            let (dir, owner) = (self.session_dir.agent(), self.session_dir.owner.clone());
-            if let Err(error) = blocking(move || owner.install_home(content.unwrap_or_default(), dir)).await {
-                self.note(format!("it continues without your own settings: {error}"));
+            let content =
+                remote::get_all(self.gateway, &names::project_object(&self.plan.project, &self.plan.home))
+                    .await?
+                    .pop();
+            let (dir, owner) = (self.session_dir.coding_agent_home(), self.session_dir.owner.clone());
+            if let Err(error) =
+                run_blocking(move || owner.install_home(content.unwrap_or_default(), dir)).await
+            {
+                self.show_and_record_note(format!(
+                    "the session continues without your personal settings: {error}"
+                ));
             }
         }
+        // A session that runs a plain command instead of a coding agent has no memory files.
         if self.plan.start.kind == Kind::Command {
             Ok(())
         } else {
@@ -291,35 +338,42 @@ impl Preparation<'_> {
         }
     }
 
-    /// Decides which conversation the program resumes, and whether it is told to continue an interrupted turn.
+    /// Decides which conversation the coding agent resumes, and whether it is told to continue an interrupted turn.
     fn choose_first_message(&mut self, journal: &Journal, is_same_tree: bool) {
         let summary = journal.reader.summary();
         let start = &mut self.plan.start;
-        // `agent()` is the program's home directory, and `own_id` is the id that the program has given the conversation.
-        (start.dir, start.own_id, start.model) = (self.session_dir.agent(), summary.own_id, summary.model);
-        let Some(before) = journal.previous_run.as_ref().filter(|_| start.own_id.is_some()) else { return };
-        // `plan.runner` is the runner's id followed by its epoch. A restarted runner must not send its first message again.
-        let is_same_runner = self.plan.runner.starts_with(&before.runner);
+        // `own_id` is the id that the coding agent has given the conversation.
+        (start.dir, start.own_id, start.model) =
+            (self.session_dir.coding_agent_home(), summary.own_id, summary.model);
+        let Some(previous_run) = journal.previous_run.as_ref().filter(|_| start.own_id.is_some()) else {
+            return;
+        };
+        // `plan.runner` is the runner's id followed by its epoch. `start.message` is the first message for the coding agent. If
+        // this run is a restart of the previous run's runner, the message has been sent already.
+        let is_same_runner = self.plan.runner.starts_with(&previous_run.runner);
         if is_same_runner {
             start.message = None;
         }
-        // `cut` says whether the previous run was stopped within a turn. If that is unknown, the transcript decides.
-        if start.message.is_none() && before.cut.unwrap_or(summary.in_turn) {
-            let warning = if is_same_tree || before.cut.is_some() {
+        // If the journal does not say whether the previous run was stopped within a turn, use the summary of the transcript.
+        if start.message.is_none() && previous_run.stopped_within_turn.unwrap_or(summary.in_turn) {
+            let warning = if is_same_tree || previous_run.stopped_within_turn.is_some() {
                 ""
             } else {
                 " Your last changes to files may be missing: check them."
             };
-            let why = if self.plan.after_lack_of_memory { LACK_OF_MEMORY } else { "" };
-            start.message = Some([if is_same_tree { INTERRUPTED } else { MOVED }, why, warning].concat());
-        } else if is_same_runner && start.mode == Mode::Task && before.by_itself {
-            // The task had finished by itself. `restart` and `--restart` run such a task again, in a new conversation.
+            let stop_reason = if self.plan.after_lack_of_memory { LACK_OF_MEMORY_TEXT } else { "" };
+            start.message = Some(
+                [if is_same_tree { INTERRUPTED_TEXT } else { MOVED_TEXT }, stop_reason, warning].concat(),
+            );
+        } else if is_same_runner && start.mode == Mode::Task && previous_run.exited_by_itself {
+            // A task is a session that ends when its work is done. This task had finished and is now being restarted, so it runs
+            // again in a new conversation. `start.session` is the id for that conversation.
             (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
     }
 }
 
-/// Reads from the first record of a journal which earlier journal it continues, and at which offset.
+/// Reads the first record of the journal at `path`, and returns the epoch and offset of the journal's predecessor.
 fn read_predecessor(path: &std::path::Path) -> Result<Option<Point>, Error> {
     let mut line = Vec::new();
     std::io::BufRead::read_until(&mut std::io::BufReader::new(std::fs::File::open(path)?), b'\n', &mut line)?;

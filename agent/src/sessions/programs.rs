@@ -1,5 +1,6 @@
-//! Finds out which coding-agent programs and other tools this host has, and in which versions. They are reported to the cluster as
-//! features (strings such as `program:claude=2.1.353`), so that runners are placed only on hosts that have what they need.
+//! Finds out which coding agents (such as Claude Code) and other tools are installed on this host, and in which versions. The
+//! host agent reports each of them to the cluster as a *feature*, which is a string such as `program:claude=2.1.353`. The cluster
+//! uses the features to choose a host that has the programs that a command needs.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +12,7 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tracing::warn;
 
-use super::blocking;
+use super::run_blocking;
 use crate::runner::search_path;
 
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,7 +27,7 @@ struct Executable {
     ctime: (i64, i64),
 }
 
-fn find(program: &str) -> Option<Executable> {
+fn find_executable(program: &str) -> Option<Executable> {
     std::env::split_paths(&search_path()).find_map(|dir| {
         let path = dir.join(program);
         let meta = path.metadata().ok().filter(|meta| meta.is_file() && meta.mode() & 0o111 != 0)?;
@@ -34,10 +35,11 @@ fn find(program: &str) -> Option<Executable> {
     })
 }
 
-/// The features that sessions need: what this agent supports, and the installed coding-agent programs without their versions. This
-/// runs no program.
-pub(crate) fn features() -> Vec<String> {
-    let installed = stratavore_adapter::PROGRAMS.iter().filter(|program| find(program).is_some());
+/// Returns the features that can be determined without running a program. Two are fixed: the host agent can run coding-agent
+/// sessions, and it can read a project's `.stratavore.yaml`. The others name the installed coding agents, without their versions.
+pub(crate) fn basic_features() -> Vec<String> {
+    let installed =
+        stratavore_adapter::KNOWN_PROGRAMS.iter().filter(|program| find_executable(program).is_some());
     ["sessions", "project-file"]
         .map(str::to_owned)
         .into_iter()
@@ -47,33 +49,35 @@ pub(crate) fn features() -> Vec<String> {
 
 /// Caches versions, so that each executable is run with `--version` only once.
 #[derive(Debug, Default)]
-pub(super) struct Programs {
+pub(super) struct VersionCache {
     /// By program name: the executable that was run, and the version that it printed.
     versions: BTreeMap<String, (Executable, Option<String>)>,
 }
 
-impl Programs {
-    /// Returns [`features`], plus the name and version of each `configured` program that is installed. `configured` is a list of
+impl VersionCache {
+    /// Returns [`basic_features`], plus the name and version of each installed program in `configured`. That string holds program
     /// names, separated by commas or spaces.
-    pub(super) async fn features(&mut self, configured: &str) -> Vec<String> {
+    pub(super) async fn all_features(&mut self, configured: &str) -> Vec<String> {
         let configured: Vec<_> =
             configured.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect();
         let search = move || {
-            let found = configured.into_iter().filter_map(|name| Some((find(&name)?, name)));
-            Ok((features(), found.collect::<Vec<_>>()))
+            let installed = configured.into_iter().filter_map(|name| Some((find_executable(&name)?, name)));
+            Ok((basic_features(), installed.collect::<Vec<_>>()))
         };
-        let (mut features, found) = blocking(search).await.unwrap_or_default();
-        for (file, name) in found {
-            if self.versions.get(&name).is_none_or(|(cached, _)| *cached != file) {
-                let version =
-                    tokio::time::timeout(VERSION_TIMEOUT, query_version(&file.path)).await.ok().flatten();
+        let (mut features, installed) = run_blocking(search).await.unwrap_or_default();
+        for (executable, name) in installed {
+            if self.versions.get(&name).is_none_or(|(cached, _)| *cached != executable) {
+                let version = tokio::time::timeout(VERSION_TIMEOUT, query_version(&executable.path))
+                    .await
+                    .ok()
+                    .flatten();
                 if version.is_none() {
                     warn!(
                         program = name,
-                        "--version printed no version; launches that require one will skip this host"
+                        "--version printed no version; commands that require a version of this program will not run on this host"
                     );
                 }
-                self.versions.insert(name.clone(), (file, version));
+                self.versions.insert(name.clone(), (executable, version));
             }
             let feature = format!("program:{name}");
             features.extend(self.versions[&name].1.iter().map(|version| format!("{feature}={version}")));
@@ -99,13 +103,13 @@ async fn query_version(program: &Path) -> Option<String> {
         .ok()?;
     let mut output = Vec::new();
     child.stdout.take()?.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await.ok()?;
-    version_in(&String::from_utf8_lossy(&output)).map(str::to_owned)
+    find_version(&String::from_utf8_lossy(&output)).map(str::to_owned)
 }
 
-/// Finds the first sequence of numbers that are separated by dots.
-fn version_in(output: &str) -> Option<&str> {
-    let numbers = output.split(|letter: char| !letter.is_ascii_digit() && letter != '.');
-    numbers.map(|numbers| numbers.trim_matches('.')).find(|numbers| numbers.contains('.'))
+/// Finds the first text that looks like a version, such as `2.1.353`.
+fn find_version(output: &str) -> Option<&str> {
+    let candidates = output.split(|c: char| !c.is_ascii_digit() && c != '.');
+    candidates.map(|text| text.trim_matches('.')).find(|text| text.contains('.'))
 }
 
 #[cfg(test)]
@@ -120,7 +124,7 @@ mod tests {
             ("x86_64 tool, version 1.4.", Some("1.4")),
             ("unknown option. Try 2 others.", None),
         ] {
-            assert_eq!(version_in(output), version);
+            assert_eq!(find_version(output), version);
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Points runners at the model proxy. The proxy is a process on this host that forwards their requests to a model provider. It counts
-//! the usage, and keeps the real API keys from the runners. Each runner gets a route, which is a directory with the proxy's settings for
-//! that runner. A route is metered if its usage is counted, and proxied if its requests pass through the proxy. This file also tells the
-//! proxy when a runner has ended.
+//! Points *runners* (the commands that the cluster runs) at the model proxy. The proxy is a process on this host that forwards
+//! the runners' requests to a model provider. It counts the usage, and hides the real API keys from the runners. This file also
+//! tells the proxy when a runner has ended.
 //!
-//! A login is an environment variable with a provider's credentials. A pool is a set of logins for one provider, of which each
-//! session uses one.
+//! Each runner gets a *route*, which is a directory with the proxy's settings for that runner. A route is *metered* if its usage
+//! is counted, and *proxied* if its requests pass through the proxy.
+//!
+//! A *login* is an environment variable with credentials for a provider. A *pool* is a set of logins for one provider. Each
+//! session (one conversation with a coding agent) uses one login from the pool.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -16,69 +18,82 @@ use std::sync::{Arc, Mutex};
 use stratavore_adapter::Kind;
 use stratavore_journal::names;
 use stratavore_proto::v1;
-pub use stratavore_proxy::watchdog::ARGUMENT;
-use stratavore_proxy::{Dir, Provider, Route, Variables, choose_accounts, is_login, set_aside, watchdog};
+pub use stratavore_proxy::watchdog::SUBCOMMAND;
+use stratavore_proxy::{
+    Dir, Provider, Route, Variables, choose_accounts, is_credential_variable, take_explicit_logins, watchdog,
+};
 
 use super::owner::Access;
-use super::{Error, Owner, RunPlan, Sessions, blocking, locked};
+use super::{Error, Owner, RunPlan, Sessions, lock_ignoring_poison, run_blocking};
 use crate::account::Account;
 use crate::config::ModelProxy;
 use crate::epoch::RunnerKey;
 use crate::membership::Membership;
-use crate::runner::lives_elsewhere;
+use crate::runner::shim_writes_elsewhere;
 use crate::shim::{deadline, exit};
 
-/// The proxy's directory within the agent's data directory.
+/// The proxy's directory within the host agent's data directory.
 pub(super) const DIRECTORY: &str = "proxy";
-/// A directory within the agent's data directory that holds the host's own API keys, in one file for each variable.
-const KEYS: &str = "keys";
-/// The prefix of the name of a route for `stratavore exec`. Such a route is valid while the agent holds a lock on its directory.
-const EXEC: &str = "exec-";
+/// A directory within the host agent's data directory. It holds the host's own API keys, in one file for each environment
+/// variable.
+const KEYS_DIRECTORY: &str = "keys";
+/// The name prefix of routes for `stratavore exec`, which runs a command in a session's working directory. Such a route is valid
+/// while the host agent holds a lock on the route's directory.
+const EXEC_ROUTE_PREFIX: &str = "exec-";
 const CA_BYTES_MAX: u64 = 4 << 20;
 
 /// Held while the proxy is started, so that no caller reads the previous proxy's port.
 static STARTING: Mutex<()> = Mutex::new(());
 
-/// Entry of `stratavore-agent proxy`.
+/// The entry point of `stratavore-agent proxy`.
 #[must_use]
 pub fn main() -> ExitCode {
-    watchdog::main(has_ended)
+    watchdog::main(must_refuse)
 }
 
-/// Whether the proxy must refuse the requests of a runner: it has ended, or its deadline for running without contact to the cluster
-/// has passed (rule S8 in docs/protocol.md). This reads the files of the runner's shim (its supervising process), so it works while
-/// the agent is down. The deadline is ignored if the data directory is a copy and the shim renews the original.
-fn has_ended(dir: &Dir, runner: &str) -> bool {
-    if runner.starts_with(EXEC) {
-        return File::open(dir.of(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
+/// Whether the proxy must refuse the requests of a runner. It must if the runner has ended, or has passed its deadline for
+/// running without contact with the cluster (rule S8 in docs/protocol.md). This reads the files of the runner's *shim* (its
+/// supervising process), so it works while the host agent is down.
+fn must_refuse(dir: &Dir, runner: &str) -> bool {
+    if runner.starts_with(EXEC_ROUTE_PREFIX) {
+        return File::open(dir.runner_dir(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
     }
     let runner_dir = dir.0.join("../runners").join(runner);
+    // A passed deadline is ignored if the shim writes elsewhere. That happens when the host agent's data directory was replaced
+    // by a copy: the shim keeps updating the original, so the deadline in the copy is out of date.
     !runner_dir.exists()
         || matches!(exit::read(&runner_dir), Ok(Some(_)))
-        || (deadline::has_passed(&runner_dir) && !lives_elsewhere(&runner_dir))
+        || (deadline::has_passed(&runner_dir) && !shim_writes_elsewhere(&runner_dir))
 }
 
-/// Restarts the proxy if all its processes were killed, and switches it to this agent's release.
+/// If a runner needs the proxy, ensures that it is running and uses the same binary as this host agent.
 pub(super) fn ensure_running(dir: &Dir) -> io::Result<()> {
-    let _guard = locked(&STARTING);
+    let _guard = lock_ignoring_poison(&STARTING);
+    // Runners already have the proxy's port in their environment, so a new proxy must listen on the same port.
     let may_move_port = false;
-    if watchdog::is_needed(dir, has_ended) { watchdog::ensure(dir, may_move_port).map(drop) } else { Ok(()) }
+    if watchdog::is_needed(dir, must_refuse) {
+        watchdog::ensure_running(dir, may_move_port).map(drop)
+    } else {
+        Ok(())
+    }
 }
 
-/// Removes the routes of ended runners whose usage is not counted, since they need no last report. Returns whether any such route
-/// remains.
+/// Removes the unmetered routes of runners that have ended. (A metered route must stay until its final usage has been reported.)
+/// Returns whether any unmetered route remains.
 pub(super) fn remove_ended_routes(dir: &Dir) -> bool {
-    let is_gone = |name: &str| {
-        // A passed deadline is not enough here, because it may still be renewed.
+    let has_ended = |name: &str| {
+        // A passed deadline is not enough here, because it might still be extended.
         let runner = dir.0.join("../runners").join(name);
-        has_ended(dir, name) && (!runner.exists() || matches!(exit::read(&runner), Ok(Some(_))))
+        must_refuse(dir, name) && (!runner.exists() || matches!(exit::read(&runner), Ok(Some(_))))
     };
     let mut names = dir.runners();
     names.retain(|name| dir.route(name).is_some_and(|route| !route.is_metered()));
-    names.retain(|name| !is_gone(name) || fs::remove_dir_all(dir.of(name)).is_err());
+    // Delete the routes of ended runners, and keep the names of the routes that still exist.
+    names.retain(|name| !has_ended(name) || fs::remove_dir_all(dir.runner_dir(name)).is_err());
     !names.is_empty()
 }
 
+/// The provider that this kind of coding agent is known to use.
 const fn provider(kind: Kind) -> Option<Provider> {
     match kind {
         Kind::Claude => Some(Provider::ANTHROPIC),
@@ -87,7 +102,7 @@ const fn provider(kind: Kind) -> Option<Provider> {
     }
 }
 
-/// A runner, or a command of `stratavore exec`, that is to be pointed at the proxy.
+/// A client of the proxy: a runner, or a command that `stratavore exec` runs.
 #[derive(Debug, Default)]
 pub(super) struct Client {
     /// The name of its route.
@@ -96,10 +111,10 @@ pub(super) struct Client {
     pub(super) kind: Kind,
     /// The session's id, which also decides which login of a pool is used.
     pub(super) session: String,
-    /// The runner's epoch, which identifies one start of it, packed into a number.
+    /// The runner's epoch, packed into a number. An epoch identifies one start of a runner.
     pub(super) epoch: u64,
     pub(super) project: String,
-    /// The Unix account under which it runs, if it is isolated.
+    /// The separate Unix account under which the client runs, if it is isolated from other users.
     pub(super) account: Option<Account>,
     /// The environment: first the secrets that the cluster stores, then the variables that the user gave with `-e`.
     pub(super) env: Vec<v1::EnvVar>,
@@ -114,18 +129,22 @@ impl Client {
         let is_secret = |at: usize, name: &String| {
             self.secrets.contains(name) && self.env[..at].iter().all(|earlier| earlier.name != *name)
         };
-        let explicit_logins =
-            self.env.iter().enumerate().filter(|(at, var)| is_login(&var.name) && !is_secret(*at, &var.name));
+        let explicit_logins = self
+            .env
+            .iter()
+            .enumerate()
+            .filter(|(at, var)| is_credential_variable(&var.name) && !is_secret(*at, &var.name));
         explicit_logins.map(|(_, var)| (var.name.clone(), var.value.clone())).collect()
     }
 }
 
-/// An environment without real keys, and the names of the logins in it that were taken from pools.
-type ProxiedEnv = (Vec<v1::EnvVar>, Vec<String>);
+/// A client's final environment, and the names of the logins in it that were taken from pools. Real keys can remain in it if the
+/// route is not proxied, or if the user gave them with `-e` (see `set_up_route`).
+type EnvAndPoolLogins = (Vec<v1::EnvVar>, Vec<String>);
 
 impl Sessions {
-    /// Replaces the real keys in a runner's start request. Returns the names of the variables that now hold a login from a pool.
-    /// The call is idempotent.
+    /// Sets up the runner's route if it needs one, and adapts the environment of `start` to it. Returns the names of the
+    /// variables that now hold a login from a pool. The call is idempotent.
     pub(super) async fn point_at_proxy(
         self: &Arc<Self>,
         key: &RunnerKey,
@@ -136,8 +155,8 @@ impl Sessions {
         let client = Client {
             name: key.to_string(),
             kind: session.and_then(|spec| Kind::parse(&spec.agent)).unwrap_or_default(),
-            session: session.map_or_else(|| key.runner().into(), |spec| spec.id.clone()),
-            epoch: names::number(key.epoch().into()),
+            session: session.map_or_else(|| key.runner_id().into(), |spec| spec.id.clone()),
+            epoch: names::pack_epoch(key.epoch().into()),
             project: start.project.clone(),
             account: account.cloned(),
             env: std::mem::take(&mut start.env),
@@ -148,12 +167,13 @@ impl Sessions {
             return Ok(Vec::new());
         }
         let sessions = Arc::clone(self);
-        let (env, logins) = blocking(move || Ok(sessions.route(client)?)).await?;
+        let (env, logins) = run_blocking(move || Ok(sessions.set_up_route(client)?)).await?;
         start.env = env;
         Ok(logins)
     }
 
-    /// Returns the environment without real keys for `stratavore exec`, and a file that keeps the route valid while it is open.
+    /// Sets up a route for `stratavore exec` if it needs one. Returns the command's environment, and a file that keeps the route
+    /// valid while it is open.
     pub(super) async fn point_exec_at_proxy(
         self: &Arc<Self>,
         client: Client,
@@ -161,14 +181,17 @@ impl Sessions {
         if !self.needs_route(&client) {
             return (client.env, None);
         }
-        let (sessions, name) = (Arc::clone(self), format!("{EXEC}{}", uuid::Uuid::new_v4().simple()));
-        let keyless = client.env.iter().filter(|var| !is_login(&var.name)).cloned().collect();
-        let routed = blocking(move || {
-            let path = sessions.meter.dir.of(&name);
+        let (sessions, name) =
+            (Arc::clone(self), format!("{EXEC_ROUTE_PREFIX}{}", uuid::Uuid::new_v4().simple()));
+        let keyless = client.env.iter().filter(|var| !is_credential_variable(&var.name)).cloned().collect();
+        let routed = run_blocking(move || {
+            // `meter` is the part of the host agent that reports usage. Its `dir` is the proxy's directory.
+            let path = sessions.meter.dir.runner_dir(&name);
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
             let lock = File::open(&path)?;
             lock.lock()?;
-            let routed = sessions.route(Client { name: name.clone(), ..client });
+            let routed = sessions.set_up_route(Client { name: name.clone(), ..client });
+            // If no route was saved, the directory is not needed.
             if sessions.meter.dir.route(&name).is_none() {
                 fs::remove_dir_all(path).ok();
             }
@@ -176,58 +199,75 @@ impl Sessions {
         });
         // The command runs even without a route, because users need `exec` to free space on a full disk.
         routed.await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "an exec cannot be given a route to the model proxy, and runs without logins");
+            tracing::warn!(%error, "cannot create a model proxy route for `stratavore exec`; the command runs without logins");
             (keyless, None)
         })
     }
 
-    /// A runner that is isolated under a Unix account never gets a real key, even if the host has the proxy switched off.
-    fn has_proxy(&self, client: &Client) -> bool {
+    /// Whether the proxy is enabled for this client. A client that is isolated under a Unix account must never get a real key, so
+    /// it uses the proxy even if the host has the proxy switched off.
+    fn uses_proxy(&self, client: &Client) -> bool {
         self.config.model_proxy == ModelProxy::On || client.account.is_some()
     }
 
+    /// A coding agent always needs a route. A plain command needs one only if it uses the proxy and has a login.
     fn needs_route(&self, client: &Client) -> bool {
         client.kind != Kind::Command
-            || (self.has_proxy(client) && client.env.iter().any(|var| is_login(&var.name)))
+            || (self.uses_proxy(client) && client.env.iter().any(|var| is_credential_variable(&var.name)))
     }
 
-    /// Creates the client's route unless it exists, and starts the proxy if the route needs it. It blocks.
-    fn route(&self, client: Client) -> io::Result<ProxiedEnv> {
-        let (data, dir, own_provider) = (self.registry.dir(), &self.meter.dir, provider(client.kind));
+    /// Creates the client's route unless it exists, and starts the proxy if the route needs it. This function blocks.
+    fn set_up_route(&self, client: Client) -> io::Result<EnvAndPoolLogins> {
+        let (data, dir, known_provider) = (self.registry.data_dir(), &self.meter.dir, provider(client.kind));
         let mut env: Variables = client.env.iter().map(|var| (var.name.clone(), var.value.clone())).collect();
-        // A program that Stratavore does not know may ignore the proxy's URL, so a key that the user gave with `-e` reaches it
-        // unchanged.
-        let explicit_logins = match (own_provider, &client.account) {
-            (None, None) => set_aside(&mut env, client.explicit_logins()),
+        // A program without a known provider might ignore the proxy's URL. Unless it is isolated, it therefore gets the logins
+        // that the user gave with `-e` unchanged. They are taken out of `env` here, and put back at the end.
+        let explicit_logins = match (known_provider, &client.account) {
+            (None, None) => take_explicit_logins(&mut env, client.explicit_logins()),
             _ => Variables::new(),
         };
-        // This replaces each pool in `env` by one of its logins. The accounts meant here are a provider's, not Unix accounts.
+        // This replaces each pool in `env` by one of its logins. "Accounts" here means provider accounts, not Unix accounts.
         let pool_logins = choose_accounts(&mut env, &client.session);
-        let host_keys =
-            if own_provider.is_some() { read_host_keys(&data.root().join(KEYS))? } else { Variables::new() };
+        let host_keys = if known_provider.is_some() {
+            read_host_keys(&data.root().join(KEYS_DIRECTORY))?
+        } else {
+            Variables::new()
+        };
         let route = match dir.route(&client.name) {
             Some(route) => route,
             None => {
                 let host = Membership::load(data).map_err(io::Error::other)?.name;
-                // The usage of a route without a session is not counted.
+                // A plain command gets an empty session id, which makes its route unmetered.
                 let session = if client.kind == Kind::Command { "" } else { &client.session };
-                let mut route = Route::new(session, names::epoch(client.epoch), &client.project, &host)?;
-                route.plan(own_provider, &env, &pool_logins, self.has_proxy(&client).then_some(&host_keys));
+                let mut route =
+                    Route::new(session, names::unpack_epoch(client.epoch), &client.project, &host)?;
+                route.choose_endpoints(
+                    known_provider,
+                    &env,
+                    &pool_logins,
+                    self.uses_proxy(&client).then_some(&host_keys),
+                );
+                // The proxy must not open a file that an isolated client is not allowed to read. The client's CA files are
+                // therefore read here with the client's permissions, and their content is stored in the route.
                 if client.account.is_some() {
-                    route.read_certificates(|path| certificates(&Owner::of(client.account.as_ref()), path));
+                    route.read_certificates(|path| {
+                        read_ca_bundle(&Owner::for_account(client.account.as_ref()), path)
+                    });
                 }
                 if route.is_metered() || route.is_proxied() {
-                    dir.save(&client.name, &route)?;
+                    dir.save_route(&client.name, &route)?;
                 }
                 route
             }
         };
-        // Wake the task that reports usage, which may have a new route to watch.
+        // Wake the task that reports usage, because it might have a new route to watch.
         self.meter.wake.notify_one();
         if route.is_proxied() {
-            let _guard = locked(&STARTING);
+            let _guard = lock_ignoring_poison(&STARTING);
+            // If the proxy has to be started and its previous port is taken, it can use another port.
             let may_move_port = true;
-            let port = watchdog::ensure(dir, may_move_port)?;
+            let port = watchdog::ensure_running(dir, may_move_port)?;
+            // This points `env` at the proxy, and replaces the API keys in it by encrypted ones.
             route.apply(&client.name, port, &mut env, &host_keys)?;
         }
         env.extend(explicit_logins);
@@ -238,8 +278,9 @@ impl Sessions {
     }
 }
 
-/// Reads a bundle of CA certificates. An unreadable file counts as empty, as it does for the agent programs.
-fn certificates(owner: &Owner, path: &str) -> Vec<u8> {
+/// Reads a bundle of CA certificates with the permissions of `owner`. An unreadable file counts as empty, which is how the coding
+/// agents treat it too.
+fn read_ca_bundle(owner: &Owner, path: &str) -> Vec<u8> {
     let mut bundle = Vec::new();
     owner
         .open(path.as_ref(), Access::Read)
@@ -248,6 +289,7 @@ fn certificates(owner: &Owner, path: &str) -> Vec<u8> {
     bundle
 }
 
+/// Reads each file in `dir` as one environment variable, named like the file. Files with a dot in their name are skipped.
 fn read_host_keys(dir: &Path) -> io::Result<Variables> {
     let files = dir.read_dir().into_iter().flatten().flatten();
     let named =
@@ -260,13 +302,17 @@ fn read_host_keys(dir: &Path) -> io::Result<Variables> {
         .collect()
 }
 
-/// Returns the environment without the proxy, if the user's settings for the coding agent choose their own way to the model. It is called
-/// inside the runner, once those settings are in place.
-pub(super) fn bypass(plan: &RunPlan) -> Option<Variables> {
-    let own_provider = provider(plan.start.kind)?;
+/// If the coding agent's own settings select an endpoint or an HTTP proxy, returns this process's environment without the
+/// variables that point at the model proxy. This is called inside the runner, after those settings have been installed.
+pub(super) fn env_without_proxy(plan: &RunPlan) -> Option<Variables> {
+    let known_provider = provider(plan.start.kind)?;
     let mut env = std::env::vars().collect();
-    stratavore_adapter::has_own_route(&plan.start, own_provider.had_url(&env)?).then(|| {
-        own_provider.bypass(&mut env);
+    // If `env` does not point at the model proxy, there is nothing to undo, and `?` returns `None`.
+    let original_env_had_endpoint = known_provider.had_endpoint_url(&env)?;
+    // An endpoint in the original environment takes precedence over one in the settings.
+    let settings_bypass_proxy = stratavore_adapter::has_own_route(&plan.start, original_env_had_endpoint);
+    settings_bypass_proxy.then(|| {
+        known_provider.undo_route(&mut env);
         env
     })
 }
@@ -280,10 +326,10 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let (dir, runner) = (Dir(data.path().join(DIRECTORY)), data.path().join("runners/r"));
         [&dir.0, &runner].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
-        assert!(!has_ended(&dir, "r") && has_ended(&dir, "gone"));
-        for (deadline, wanted) in [(u64::MAX, false), (crate::clock::boottime_ns(), true)] {
+        assert!(!must_refuse(&dir, "r") && must_refuse(&dir, "gone"));
+        for (deadline, expected) in [(u64::MAX, false), (crate::clock::boottime_ns(), true)] {
             fs::write(runner.join("deadline"), deadline.to_string()).unwrap();
-            assert_eq!(has_ended(&dir, "r"), wanted);
+            assert_eq!(must_refuse(&dir, "r"), expected);
         }
     }
 }

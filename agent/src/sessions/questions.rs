@@ -1,9 +1,12 @@
-//! Connects the questions of agent programs, such as Claude Code, with the cluster's inbox. The inbox lists everything that waits
-//! for a person. For each running session, this module sends new questions to the cluster and brings the answers back. It then sends
-//! a receipt, which says whether the cluster's answer or one given at the terminal took effect (rule S7 in docs/protocol.md).
+//! Connects the questions of coding agents, such as Claude Code, with the cluster's inbox, which lists everything that waits for
+//! a person. For each running session, this module sends new questions to the cluster and brings the answers back. When a
+//! question has ended, the module sends the cluster a *receipt*. The receipt says whether the inbox's answer took effect, a
+//! person answered at the terminal, or the question was withdrawn (rule S7 in docs/protocol.md).
 //!
-//! All essential state is in the program's files and in the cluster, so a restarted host agent resends everything. A question has
-//! a key in the program's files and an id in the cluster.
+//! This module runs in the host agent, the daemon on each host. It exchanges questions, answers and receipts with a coding agent
+//! through files in the coding agent's home directory. A *wakeup* is a datagram that announces a change to those files. All
+//! essential state is in the files and in the cluster, so a restarted host agent simply sends everything again. A question is
+//! identified by a *key* in the files, and by an *id* in the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,35 +22,40 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::journal::redact;
-use super::{Error, Owner, SessionRun, Sessions, blocking, locked};
+use super::{Error, Owner, SessionRun, Sessions, lock_ignoring_poison, run_blocking};
 
-/// How often the files are checked without a wakeup: `POLL_INTERVAL` while a question is open, and `IDLE_POLL_INTERVAL` otherwise.
+/// How often the files are checked without a wakeup: `POLL_INTERVAL` while a question is open, and `IDLE_POLL_INTERVAL`
+/// otherwise.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The shortest time between two checks, so that a flood of wakeups costs little.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+/// The delay before asking the node again, after it has returned no update or did not know a question.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The delay after an error, such as the cluster's refusal of a question.
 const ERROR_DELAY: Duration = Duration::from_secs(10);
-/// If a program waits this long without having posted a question, it is showing a dialog that none of its hooks reports.
+/// If a coding agent waits this long and the files contain no question, it is assumed to show a dialog that appears only on its
+/// terminal.
 const DIALOG_DELAY: Duration = Duration::from_secs(10);
-/// How long the last receipts may take after the program has ended.
+/// The time limit for sending the last receipts after the coding agent has ended.
 const LAST_RECEIPTS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longer texts are truncated before they are sent. The cluster stores even less of them.
+/// Longer texts are truncated before they are sent. Nothing is lost by that, since the cluster's own limit is lower.
 const SENT_BYTES_MAX: usize = 8192;
+/// At most this many of a question's choices are sent.
 const CHOICES_MAX: usize = 32;
 
-/// The open questions of this host that the cluster knows, by id.
+/// This host's part of the inbox: the open questions that it has sent to the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
-    waiting: Mutex<BTreeMap<String, OpenQuestion>>,
+    /// The questions by id.
+    open: Mutex<BTreeMap<String, OpenQuestion>>,
     /// Notified when a question is added.
     question_added: Notify,
 }
 
 #[derive(Debug)]
 struct OpenQuestion {
-    /// The untruncated text and input, which a node fetches on request.
+    /// The question's untruncated text and tool input, which a node fetches on request.
     full_text: QuestionReply,
     /// The cluster's answer, or its report that the question is closed or unknown.
     update: Option<QuestionNews>,
@@ -57,35 +65,38 @@ struct OpenQuestion {
 
 impl Inbox {
     pub(crate) fn full_text(&self, id: &str) -> Option<QuestionReply> {
-        locked(&self.waiting).get(id).map(|waiting| waiting.full_text.clone())
+        lock_ignoring_poison(&self.open).get(id).map(|question| question.full_text.clone())
     }
 }
 
-/// Waits for the answers to all questions of this host in a single call, because a host may have only a few calls open at a time.
-/// It runs as long as the agent does.
+/// Receives the answers to this host's questions for as long as the host agent runs. One call to the node waits for all questions
+/// together, because a host is allowed only a few open calls at a time.
 pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
-    // The gateway makes calls to the node. These calls concern no single session, so it gets an empty session id and epoch 0.
-    let (inbox, gateway, mut link) = (&sessions.inbox, sessions.gateway("", 0), sessions.link.subscribe());
+    // `sessions.gateway(session, epoch)` returns a client for calls to the node that this host is connected to. `session` and
+    // `epoch` identify a *run*: one start of a session. The calls below concern no single session, so "" and 0 are passed.
+    let (inbox, gateway, mut connection) =
+        (&sessions.inbox, sessions.gateway("", 0), sessions.node_connection.subscribe());
     loop {
-        let ids: Vec<_> = locked(&inbox.waiting)
+        let ids: Vec<_> = lock_ignoring_poison(&inbox.open)
             .iter()
             .filter(|(_, question)| question.update.is_none())
             .map(|(id, _)| id.clone())
             .collect();
-        let has_any = !ids.is_empty();
-        let answer = tokio::select! {
-            answer = Box::pin(gateway.call_once(Call::AwaitAnswers(Words { words: ids }))), if has_any => answer,
+        let has_unanswered = !ids.is_empty();
+        let response = tokio::select! {
+            // `Words` is a general-purpose list of strings.
+            response = Box::pin(gateway.call_once(Call::AwaitAnswers(Words { words: ids }))), if has_unanswered => response,
             () = inbox.question_added.notified() => continue,
-            _ = link.changed() => continue,
+            _ = connection.changed() => continue,
         };
-        let updates = answer.map(|answer| answer.questions).unwrap_or_default();
+        let updates = response.map(|response| response.questions).unwrap_or_default();
         if updates.is_empty() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         for update in updates {
-            if let Some(waiting) = locked(&inbox.waiting).get_mut(&update.id) {
-                waiting.update = Some(update);
-                waiting.wake.notify_one();
+            if let Some(question) = lock_ignoring_poison(&inbox.open).get_mut(&update.id) {
+                question.update = Some(update);
+                question.wake.notify_one();
             }
         }
     }
@@ -93,123 +104,126 @@ pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
 
 /// Forwards a session's questions until `ended` is cancelled.
 pub(super) async fn forward(session_run: &Arc<SessionRun>, ended: &CancellationToken) {
+    // A session that runs a plain command instead of a coding agent has no questions.
     if session_run.plan.start.kind == Kind::Command {
         return;
     }
     let mut forwarder =
-        Forwarder { session_run, known: BTreeMap::new(), wake: Arc::default(), dialog_since: None };
+        Forwarder { session_run, sent: BTreeMap::new(), wake: Arc::default(), dialog_since: None };
     ended.run_until_cancelled(Box::pin(forwarder.run())).await;
     tokio::time::timeout(LAST_RECEIPTS_TIMEOUT, Box::pin(forwarder.forward_changes())).await.ok();
-    let mut waiting = locked(&session_run.sessions.inbox.waiting);
-    forwarder.known.values().for_each(|known| drop(waiting.remove(&known.id)));
+    let mut open_questions = lock_ignoring_poison(&session_run.sessions.inbox.open);
+    forwarder.sent.values().for_each(|sent| drop(open_questions.remove(&sent.id)));
 }
 
 /// Forwards the questions of one session.
 struct Forwarder<'a> {
     session_run: &'a Arc<SessionRun>,
-    /// The questions that the cluster knows, by key.
-    known: BTreeMap<String, SentQuestion>,
-    /// Notified when an answer has arrived, or when this forwarder has posted a question itself.
+    /// The questions that have been sent to the cluster, by key.
+    sent: BTreeMap<String, SentQuestion>,
+    /// Notified when an answer has arrived, or when this forwarder has itself written a question to the files.
     wake: Arc<Notify>,
-    /// Since when the program has been waiting without a question.
+    /// Since when the coding agent has been waiting while the files contain no question.
     dialog_since: Option<Instant>,
 }
 
 struct SentQuestion {
     id: String,
-    /// Whether the cluster's update has been handled: the answer is written to the program's files, or the question is closed.
+    /// Whether the cluster's update has been handled: the answer is written to the files, or the question is closed.
     is_delivered: bool,
 }
 
 impl Forwarder<'_> {
     async fn run(&mut self) {
-        // The socket on which the program's side signals that its files have changed.
-        let wakeup = wakeup::of_agent(&self.session_run.plan.start.dir)
-            .and_then(|wakeup| UnixDatagram::from_std(wakeup).ok());
-        let woken = async || match &wakeup {
-            Some(wakeup) => drop(wakeup.recv(&mut [0]).await),
+        let wakeup_socket = wakeup::bind_host_agent_socket(&self.session_run.plan.start.dir)
+            .and_then(|socket| UnixDatagram::from_std(socket).ok());
+        let wait_for_wakeup = async || match &wakeup_socket {
+            Some(socket) => drop(socket.recv(&mut [0]).await),
             None => tokio::time::sleep(POLL_INTERVAL).await,
         };
         loop {
-            let delivered = self.deliver().await;
+            let delivered = self.deliver_answers().await;
             let pause = match delivered.and(self.forward_changes().await) {
-                Ok(()) if self.known.is_empty() => IDLE_POLL_INTERVAL,
+                Ok(()) if self.sent.is_empty() => IDLE_POLL_INTERVAL,
                 Ok(()) => POLL_INTERVAL,
                 Err(error) => {
-                    warn!(session = self.session_run.session_dir.session, %error, "a question cannot be passed on");
+                    warn!(session = self.session_run.session_dir.session, %error, "cannot forward a question or its answer");
                     ERROR_DELAY
                 }
             };
             tokio::time::sleep(POLL_INTERVAL_MIN).await;
             tokio::select! {
-                () = woken() => {}
+                () = wait_for_wakeup() => {}
                 () = self.wake.notified() => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
     }
 
-    /// Runs a blocking operation on the program's home directory, as the owner of its files.
+    /// Runs a blocking operation on the coding agent's home directory, as the Unix account that owns the files.
     async fn with_files<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Owner, std::path::PathBuf) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let session_dir = self.session_run.session_dir.clone();
-        blocking(move || work(&session_dir.owner, session_dir.agent())).await
+        run_blocking(move || work(&session_dir.owner, session_dir.coding_agent_home())).await
     }
 
-    /// Writes the answers that have arrived to the program's files.
-    async fn deliver(&mut self) -> Result<(), Error> {
+    /// Writes the answers that have arrived to the coding agent's files.
+    async fn deliver_answers(&mut self) -> Result<(), Error> {
         let updates: Vec<_> = {
-            let waiting = locked(&self.session_run.sessions.inbox.waiting);
-            let awaited = self.known.iter().filter(|(_, known)| !known.is_delivered);
-            awaited
-                .filter_map(|(key, known)| Some((key.clone(), waiting.get(&known.id)?.update.clone()?)))
+            let open_questions = lock_ignoring_poison(&self.session_run.sessions.inbox.open);
+            let undelivered = self.sent.iter().filter(|(_, sent)| !sent.is_delivered);
+            undelivered
+                .filter_map(|(key, sent)| Some((key.clone(), open_questions.get(&sent.id)?.update.clone()?)))
                 .collect()
         };
         for (key, update) in updates {
             if update.state.is_empty() {
-                // The node does not know the question, because it lags or the cluster was restored from a backup. The next check of
-                // the files sends the question again.
-                self.drop_known(&key);
+                // The node does not know the question, because the node lags or the cluster was restored from a backup. The next
+                // check of the files sends the question again.
+                self.remove_sent(&key);
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             } else if update.state == "sent" {
-                // A person has answered in the inbox, and the cluster now waits for the receipt.
-                let (key, answer) =
-                    (key.clone(), Answer { choice: update.choice.map(|at| at as usize), text: update.text });
+                // The state "sent" means that a person has answered in the inbox, and that the cluster now waits for the receipt.
+                let (key, answer) = (
+                    key.clone(),
+                    Answer { choice: update.choice.map(|index| index as usize), text: update.text },
+                );
                 self.with_files(move |owner, dir| owner.deliver_answer(dir, key, answer)).await?;
             }
-            self.known.entry(key).and_modify(|known| known.is_delivered = true);
+            self.sent.entry(key).and_modify(|sent| sent.is_delivered = true);
         }
         Ok(())
     }
 
-    /// Sends new questions and receipts from the program's files to the cluster.
+    /// Sends new questions and receipts from the coding agent's files to the cluster.
     async fn forward_changes(&mut self) -> Result<(), Error> {
-        let (kind, keys) = (self.session_run.plan.start.kind, Vec::from_iter(self.known.keys().cloned()));
-        let known = keys.clone();
-        let mut states = self.with_files(move |owner, dir| owner.questions(kind, dir, known)).await?;
-        let gone: Vec<_> =
+        let (kind, keys) = (self.session_run.plan.start.kind, Vec::from_iter(self.sent.keys().cloned()));
+        let sent_keys = keys.clone();
+        let mut states = self.with_files(move |owner, dir| owner.questions(kind, dir, sent_keys)).await?;
+        let vanished_keys: Vec<_> =
             keys.into_iter().filter(|key| states.iter().all(|state| state.key != *key)).collect();
-        states.extend(gone.into_iter().map(|key| QuestionState {
+        states.extend(vanished_keys.into_iter().map(|key| QuestionState {
             key,
             question: None,
             receipt: Some(Receipt::Withdrawn),
         }));
-        // This is checked after the files were read. A program that is being stopped drops its questions, which must not count as
-        // withdrawn or answered: the cluster closes them when the run ends.
+        // `is_running` must be checked after the files were read. A coding agent that is being stopped drops its questions. They
+        // must not count as withdrawn or answered, because the cluster closes them itself when the run ends.
         let is_running = self.session_run.is_running();
         let mut outcome = self.detect_dialog(is_running && states.is_empty()).await;
         for QuestionState { key, question, receipt } in states {
-            // Whether the receipt proves a real answer, so that it cannot be a side effect of stopping the program.
-            let is_certain = |receipt: &Receipt| match receipt {
+            // Whether the receipt proves a real answer, so that it cannot be a side effect of stopping the coding agent. `Taken`
+            // means that the inbox's answer took effect.
+            let proves_answer = |receipt: &Receipt| match receipt {
                 Receipt::Taken => true,
                 Receipt::Terminal { choice, text } => !choice.is_empty() || !text.is_empty(),
                 Receipt::Withdrawn => false,
             };
             outcome = outcome.and(match (question, receipt) {
-                (_, Some(receipt)) if is_running || is_certain(&receipt) => {
+                (_, Some(receipt)) if is_running || proves_answer(&receipt) => {
                     self.send_receipt(key, receipt).await
                 }
                 (Some(question), _) if is_running => self.send_question(key, question).await,
@@ -219,74 +233,82 @@ impl Forwarder<'_> {
         outcome
     }
 
-    /// Posts a question for a dialog that has waited for [`DIALOG_DELAY`] without one.
+    /// Detects a dialog that appears only on the terminal (see [`DIALOG_DELAY`]), and writes a question for it to the files.
     async fn detect_dialog(&mut self, has_no_question: bool) -> Result<(), Error> {
-        let what = {
-            let summary = &locked(&self.session_run.view).summary;
+        let waiting_for = {
+            // `view` is the session's latest state. While the coding agent is waiting, `detail` says for what.
+            let summary = &lock_ignoring_poison(&self.session_run.view).summary;
             (has_no_question && summary.activity == "waiting").then(|| summary.detail.clone())
         };
-        self.dialog_since = what.as_ref().map(|_| self.dialog_since.unwrap_or_else(Instant::now));
-        if let Some(what) =
-            what.filter(|_| self.dialog_since.is_some_and(|since| since.elapsed() > DIALOG_DELAY))
+        self.dialog_since = waiting_for.as_ref().map(|_| self.dialog_since.unwrap_or_else(Instant::now));
+        if let Some(waiting_for) =
+            waiting_for.filter(|_| self.dialog_since.is_some_and(|since| since.elapsed() > DIALOG_DELAY))
         {
-            self.with_files(move |owner, dir| owner.post_terminal_question(dir, what)).await?;
+            self.with_files(move |owner, dir| owner.post_terminal_question(dir, waiting_for)).await?;
             self.wake.notify_one();
         }
         Ok(())
     }
 
-    /// Redacts secrets and truncates the text.
-    fn shorten(&self, text: &str) -> String {
+    fn redact_and_truncate(&self, text: &str) -> String {
         let mut text = redact(&self.session_run.secrets, text.to_owned());
         text.truncate(text.floor_char_boundary(SENT_BYTES_MAX));
         text
     }
 
     async fn send_question(&mut self, key: String, question: Question) -> Result<(), Error> {
-        let asked = HostQuestion {
+        let host_question = HostQuestion {
             key: key.clone(),
-            kind: self.shorten(&question.kind),
-            tool: self.shorten(&question.tool),
-            text: self.shorten(&question.text),
-            subject: self.shorten(&question.subject),
-            choices: question.choices.iter().take(CHOICES_MAX).map(|label| self.shorten(label)).collect(),
+            kind: self.redact_and_truncate(&question.kind),
+            tool: self.redact_and_truncate(&question.tool),
+            text: self.redact_and_truncate(&question.text),
+            subject: self.redact_and_truncate(&question.subject),
+            choices: question
+                .choices
+                .iter()
+                .take(CHOICES_MAX)
+                .map(|label| self.redact_and_truncate(label))
+                .collect(),
+            // True if the coding agent's own screen does not show the question.
             hidden: question.hidden,
         };
-        // The node replies with a list of strings that holds the question's id.
-        let id = Box::pin(self.session_run.gateway.call_with_retry(Call::Question(asked)))
+        // The node's reply has a general-purpose list of strings, `words`. Here its only item is the question's id.
+        let id = Box::pin(self.session_run.gateway.call_with_retry(Call::Question(host_question)))
             .await?
             .words
             .pop()
             .unwrap_or_default();
         let [text, input_json] =
             [question.text, question.input].map(|text| redact(&self.session_run.secrets, text));
-        let waiting = OpenQuestion {
+        let open_question = OpenQuestion {
             full_text: QuestionReply { text, input_json },
             update: None,
             wake: Arc::clone(&self.wake),
         };
         let inbox = &self.session_run.sessions.inbox;
-        locked(&inbox.waiting).insert(id.clone(), waiting);
+        lock_ignoring_poison(&inbox.open).insert(id.clone(), open_question);
         inbox.question_added.notify_one();
-        self.known.insert(key, SentQuestion { id, is_delivered: false });
+        self.sent.insert(key, SentQuestion { id, is_delivered: false });
         Ok(())
     }
 
     async fn send_receipt(&mut self, key: String, receipt: Receipt) -> Result<(), Error> {
         let (outcome, choice, text) = match receipt {
             Receipt::Taken => ("taken", String::new(), String::new()),
-            Receipt::Terminal { choice, text } => ("terminal", self.shorten(&choice), self.shorten(&text)),
+            Receipt::Terminal { choice, text } => {
+                ("terminal", self.redact_and_truncate(&choice), self.redact_and_truncate(&text))
+            }
             Receipt::Withdrawn => ("withdrawn", String::new(), String::new()),
         };
         let receipt = QuestionReceipt { key: key.clone(), outcome: outcome.into(), choice, text };
         Box::pin(self.session_run.gateway.call_with_retry(Call::Receipt(receipt))).await?;
-        self.drop_known(&key);
+        self.remove_sent(&key);
         self.with_files(move |owner, dir| owner.forget_question(dir, key)).await
     }
 
-    fn drop_known(&mut self, key: &str) {
-        if let Some(known) = self.known.remove(key) {
-            locked(&self.session_run.sessions.inbox.waiting).remove(&known.id);
+    fn remove_sent(&mut self, key: &str) {
+        if let Some(sent) = self.sent.remove(key) {
+            lock_ignoring_poison(&self.session_run.sessions.inbox.open).remove(&sent.id);
         }
     }
 }

@@ -1,18 +1,26 @@
-//! A session's directory on a host, and the plan that it holds for each run of the session. A run is one start of the session,
-//! identified by its epoch. Its journal is an append-only log of the conversation and of the checkpoints (snapshots of the work
-//! tree).
+//! A session's directory on a host, and the plan that the directory holds for each run of the session.
+//!
+//! A *session* is one conversation with a coding agent, such as Claude Code. A *run* is one start of the session, and is
+//! identified by a number, its *epoch*. A *runner* is the command that the cluster launches to carry out a run. A run's
+//! *journal* is an append-only log of the conversation and of the *checkpoints*, which are snapshots of the work tree. The
+//! *host agent* (this daemon) uploads journals and checkpoints to the *session store*, the replicated storage on the cluster's
+//! nodes.
+//!
+//! The directory `sessions/ID/` has this layout. The files of the runs are in `stays/` (a run is one stay on a host).
 //!
 //! ```text
-//! sessions/ID/agent/             the program's own files     stays/EPOCH.json     the run's plan
-//!             tree/              the session's work tree     stays/EPOCH.said     progress for the runner's terminal
-//!             vault/             the objects of checkpoints  stays/EPOCH.journal  the journal, also of runs on other hosts
+//! agent/               the coding agent's home directory
+//! tree/                the session's work tree
+//! vault/               the data of the checkpoints
+//! stays/EPOCH.json     a run's plan
+//! stays/EPOCH.said     progress messages, which the runner prints while it waits for the run to be prepared
+//! stays/EPOCH.journal  a run's journal; journals of earlier runs on other hosts are copied here too
 //! ```
 //!
-//! On disk a run is called a stay. The program is the coding agent, such as Claude Code; "the agent" alone is this host's daemon.
-//!
-//! A runner that is isolated under its own Unix account cannot enter the agent's data directory. The directories of the left column
-//! are then among that account's files, and only an [`Owner`] accesses them. The `.said` file and a copy of the plan are put where
-//! that account can read them.
+//! An *isolated* runner has its own Unix account, which cannot enter the host agent's data directory. For such a runner,
+//! `agent/`, `tree/` and `vault/` are kept among that account's files, and the host agent accesses them only through an
+//! [`Owner`], which acts as that account. The `.said` file and a copy of the plan are *published*: put in a directory that the
+//! account can read.
 
 use std::fs;
 use std::io::Write;
@@ -24,72 +32,77 @@ use stratavore_adapter::{Kind, Mode, Start};
 use stratavore_journal::Point;
 use stratavore_proto::v1;
 
-use super::{Error, Owner, blocking};
+use super::{Error, Owner, run_blocking};
 use crate::account::{self, Account};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 
-/// A session's paths, and their owner.
+/// A session's paths, and the Unix user who owns its working files.
 #[derive(Debug, Clone)]
 pub(super) struct SessionDir {
     pub(super) session: String,
     pub(super) root: PathBuf,
-    /// By default the agent itself. [`SessionDir::for_account`] changes it.
+    /// By default, the host agent's own user. [`SessionDir::for_account`] changes the owner.
     pub(super) owner: Owner,
 }
 
 /// What a run of a session needs to start, and how far it has got. It contains no secret.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct RunPlan {
-    /// The runner's id together with its epoch, as [`RunnerKey`] prints them.
+    /// The runner's id and this run's epoch, as [`RunnerKey`] prints them.
     pub(super) runner: String,
+    /// The same epoch as in `runner`. There it is a pair of integers; here the pair is packed into one.
     pub(super) epoch: u64,
     pub(super) project: String,
     /// The project's directory.
     pub(super) workdir: PathBuf,
     /// Where the work tree comes from, as the number of a `v1::Workspace`.
     pub(super) workspace: i32,
-    /// The name under which the store on the nodes has the user's settings for the agent program. Empty if there are none.
+    /// The name of an archive in the session store. The archive holds the user's settings files, which are unpacked into the
+    /// coding agent's home directory. The name is empty if there is no such archive.
     pub(super) home: String,
     /// The first of the network ports that are reserved for the session.
     pub(super) port: u16,
-    /// How to start the program. It is complete once `ready` is set.
+    /// How to start the coding agent. Some of its fields are empty until `ready` is set.
     pub(super) start: Start,
-    /// Whose session it is. Empty until a node has said so during the preparation.
+    /// The user whose session this is. Empty until a node reports the name while the run is being prepared.
     pub(super) person: String,
-    /// The account that its runner runs under. Each run of a session may have a different one.
+    /// The Unix account of the runner, if it is isolated. Different runs of a session can have different accounts.
     #[serde(default)]
     pub(super) account: Option<Account>,
-    /// The journals of earlier runs, each with the offset up to which it belongs to the conversation (rule S2 in docs/protocol.md).
+    /// The earlier parts of the conversation. Each names an earlier run, and the offset up to which that run's journal belongs to
+    /// the conversation (rule S2 in docs/protocol.md).
     pub(super) parts: Vec<Point>,
-    /// A shell command to run before the program, set only if the work tree was just created.
+    /// A shell command to run before the coding agent starts. It is set only if the work tree was just created.
     pub(super) setup: Option<String>,
-    /// The files are in place, so the runner may start the program.
+    /// Whether the run is prepared: its files are in place, so the runner is allowed to start the coding agent.
     pub(super) ready: bool,
-    /// Why the preparation has failed.
+    /// The error message, if preparing the run has failed.
     pub(super) failed: Option<String>,
     /// When the run ended, in milliseconds since 1970. It is 0 until the end is recorded in the journal.
     pub(super) ended_ms: u64,
-    /// The store on the nodes has the complete journal and the last checkpoint.
+    /// Whether the session store has the complete journal and the last checkpoint.
     pub(super) stored: bool,
+    /// The runner's priority. When the host runs short of memory, the runner with the lowest priority is stopped first.
     #[serde(default)]
     pub(super) priority: i32,
-    /// When the runner was launched.
+    /// When the runner was launched, in milliseconds since 1970.
     #[serde(default)]
     pub(super) created_ms: i64,
-    /// The previous run was stopped because its host ran short of memory.
+    /// Whether the previous run was stopped because its host ran short of memory.
     #[serde(default)]
     pub(super) after_lack_of_memory: bool,
 }
 
 impl RunPlan {
     pub(super) fn new(
-        key: &RunnerKey,
+        runner_key: &RunnerKey,
         epoch: u64,
         request: &v1::RunnerStart,
         spec: &v1::SessionSpec,
         port: u16,
     ) -> Self {
+        // `spec.agent` names the coding agent.
         let kind = Kind::parse(&spec.agent).unwrap_or(Kind::Command);
         let start = Start {
             kind,
@@ -107,7 +120,7 @@ impl RunPlan {
             message: Some(spec.message.clone()).filter(|message| !message.is_empty()),
         };
         Self {
-            runner: key.to_string(),
+            runner: runner_key.to_string(),
             epoch,
             project: request.project.clone(),
             workdir: request.workdir.clone().into(),
@@ -129,13 +142,14 @@ impl RunPlan {
         }
     }
 
+    /// Whether the run was prepared and its work tree still exists.
     pub(super) fn has_tree(&self) -> bool {
         self.ready && self.start.tree.is_dir()
     }
 }
 
 impl SessionDir {
-    pub(super) fn of(dir: &DataDir, session: &str) -> Result<Self, Error> {
+    pub(super) fn new(dir: &DataDir, session: &str) -> Result<Self, Error> {
         let id: uuid::Uuid =
             session.parse().map_err(|_| Error::Failed(format!("{session:?} is not a session id")))?;
         Ok(Self {
@@ -145,93 +159,99 @@ impl SessionDir {
         })
     }
 
-    /// The same session with the paths and the owner for a run under this Unix account.
+    /// Returns a copy with the paths and the owner for a run under the Unix account `account`. `None` means a runner that is
+    /// not isolated.
     pub(super) fn for_account(&self, account: Option<&Account>) -> Self {
         if self.owner.account() == account {
             self.clone()
         } else {
-            Self { owner: Owner::of(account), ..self.clone() }
+            Self { owner: Owner::for_account(account), ..self.clone() }
         }
     }
 
-    /// The directory with everything that the runner can change.
-    pub(super) fn work(&self) -> PathBuf {
-        self.owner.account().map_or_else(|| self.root.clone(), |account| account.session(&self.session))
+    /// The directory that holds everything the runner can change: `agent/`, `tree/` and `vault/`.
+    pub(super) fn writable_dir(&self) -> PathBuf {
+        self.owner.account().map_or_else(|| self.root.clone(), |account| account.session_dir(&self.session))
     }
 
     /// The path at which the runner reads the plan.
-    pub(super) fn published(&self, epoch: u64) -> PathBuf {
+    pub(super) fn published_plan_path(&self, epoch: u64) -> PathBuf {
         match self.owner.account() {
-            Some(account) => account.messages_dir(&self.session).join(format!("{epoch}.json")),
-            None => self.plan(epoch),
+            // `published_files_dir` is the directory for the published files.
+            Some(account) => account.published_files_dir(&self.session).join(format!("{epoch}.json")),
+            None => self.plan_path(epoch),
         }
     }
 
     /// The Unix accounts that the runs of this session have used.
     fn accounts(&self) -> Vec<Account> {
-        let mut accounts: Vec<_> = self.plans().into_iter().filter_map(|plan| plan.account).collect();
+        let mut accounts: Vec<_> = self.read_plans().into_iter().filter_map(|plan| plan.account).collect();
         accounts.dedup();
         accounts
     }
 
-    /// Removes the files that the runs of this session keep under Unix accounts. Blocks.
-    pub(super) fn remove_from_accounts(&self) -> Result<(), Error> {
+    /// Removes this session's files from the Unix accounts of its isolated runners. This function blocks the thread.
+    pub(super) fn remove_files_of_unix_accounts(&self) -> Result<(), Error> {
+        self.accounts().iter().try_for_each(|account| {
+            Owner::for_account(Some(account)).remove(account.session_dir(&self.session))
+        })
+    }
+
+    /// Removes the files that were published for isolated runners.
+    pub(super) fn remove_plan_copies(&self) -> std::io::Result<()> {
         self.accounts()
             .iter()
-            .try_for_each(|account| Owner::of(Some(account)).remove(account.session(&self.session)))
+            .try_for_each(|account| force_remove_dir(&account.published_files_dir(&self.session)))
     }
 
-    /// Removes the copies of the plans that were made for isolated runners.
-    pub(super) fn unpublish(&self) -> std::io::Result<()> {
-        self.accounts().iter().try_for_each(|account| remove(&account.messages_dir(&self.session)))
-    }
-
-    pub(super) fn all(dir: &DataDir) -> Vec<Self> {
+    /// Lists the directories of all sessions on this host.
+    pub(super) fn list_all(dir: &DataDir) -> Vec<Self> {
         let entries = fs::read_dir(dir.sessions()).into_iter().flatten().flatten();
-        entries.filter_map(|entry| Self::of(dir, entry.file_name().to_str()?).ok()).collect()
+        entries.filter_map(|entry| Self::new(dir, entry.file_name().to_str()?).ok()).collect()
     }
 
-    /// The agent program's home directory.
-    pub(super) fn agent(&self) -> PathBuf {
-        self.work().join("agent")
+    /// The coding agent's home directory.
+    pub(super) fn coding_agent_home(&self) -> PathBuf {
+        self.writable_dir().join("agent")
     }
 
-    pub(super) fn tree(&self) -> PathBuf {
-        self.work().join("tree")
+    pub(super) fn tree_dir(&self) -> PathBuf {
+        self.writable_dir().join("tree")
     }
 
-    pub(super) fn vault(&self) -> PathBuf {
-        self.work().join("vault")
+    /// The directory with the data of the checkpoints.
+    pub(super) fn vault_dir(&self) -> PathBuf {
+        self.writable_dir().join("vault")
     }
 
-    /// The path of a run's plan.
-    pub(super) fn plan(&self, epoch: u64) -> PathBuf {
+    pub(super) fn plan_path(&self, epoch: u64) -> PathBuf {
         self.root.join(format!("stays/{epoch}.json"))
     }
 
-    pub(super) fn journal(&self, epoch: u64) -> PathBuf {
-        self.plan(epoch).with_extension("journal")
+    pub(super) fn journal_path(&self, epoch: u64) -> PathBuf {
+        self.plan_path(epoch).with_extension("journal")
     }
 
-    /// Whether a tree was created for the session, rather than being a user's directory.
-    pub(super) fn owns(&self, tree: &Path) -> bool {
-        tree.starts_with(self.work())
+    /// Whether the work tree `tree` was created for the session, rather than being an existing directory of the user.
+    pub(super) fn owns_tree(&self, tree: &Path) -> bool {
+        tree.starts_with(self.writable_dir())
     }
 
-    /// The plans of all runs on this host, the oldest first.
-    pub(super) fn plans(&self) -> Vec<RunPlan> {
+    /// Reads the plans of the session's runs on this host, the oldest first.
+    pub(super) fn read_plans(&self) -> Vec<RunPlan> {
         let paths =
             fs::read_dir(self.root.join("stays")).into_iter().flatten().flatten().map(|entry| entry.path());
         let mut plans: Vec<_> = paths
             .filter(|path| path.extension().is_some_and(|extension| extension == "json"))
-            .filter_map(|path| read(&path))
+            .filter_map(|path| read_plan(&path))
             .collect();
-        // The agent's data directory may have been moved since a plan was written, so the path of the work tree is corrected.
+        // The host agent's data directory might have been moved since a plan was written. If the plan's work tree is directly
+        // inside some `sessions/ID/`, point it to the current location of that directory.
         for RunPlan { start, .. } in plans.iter_mut().filter(|plan: &&mut RunPlan| plan.account.is_none()) {
-            if let Some(name) = start.tree.file_name().filter(|_| {
+            if let Some(tree_name) = start.tree.file_name().filter(|_| {
                 start.tree.with_file_name("").ends_with(Path::new("sessions").join(&self.session))
             }) {
-                start.tree = self.root.join(name);
+                start.tree = self.root.join(tree_name);
             }
         }
         plans.sort_by_key(|plan| plan.epoch);
@@ -240,48 +260,50 @@ impl SessionDir {
 
     /// Writes the plan and, for an isolated runner, the copy that its account can read.
     pub(super) async fn save(&self, plan: &RunPlan) -> Result<(), Error> {
-        let (path, content) = (self.plan(plan.epoch), serde_json::to_vec(plan)?);
-        let copy = plan
+        let (path, content) = (self.plan_path(plan.epoch), serde_json::to_vec(plan)?);
+        let published_copy = plan
             .account
             .as_ref()
-            .map(|account| (self.for_account(Some(account)).published(plan.epoch), account.uid));
-        blocking(move || {
+            .map(|account| (self.for_account(Some(account)).published_plan_path(plan.epoch), account.uid));
+        run_blocking(move || {
             stratavore_settings::write::replace_private(&path, &content)?;
-            Ok(copy.map_or(Ok(()), |(path, uid)| publish(&path, &content, uid))?)
+            Ok(published_copy.map_or(Ok(()), |(path, uid)| publish(&path, &content, uid))?)
         })
         .await
     }
 }
 
-/// Writes the copy of a plan for an isolated runner, and creates its progress file. The account owns both files, because a process
-/// under that account writes progress too. The account cannot write to the directory, so it cannot replace them with symlinks.
+/// Writes the copy of a plan for an isolated runner, and creates the `.said` file. The runner's account `uid` owns both files.
+/// Operations on the session's files run as that account and write progress messages to the `.said` file, so the account needs
+/// write access to that file. The account cannot write to the directory, so it cannot replace the files with symlinks.
 fn publish(path: &Path, plan: &[u8], uid: u32) -> std::io::Result<()> {
     let (root_user, account_group) = (0, uid);
     account::create_owned_dir(&path.with_file_name(""), (root_user, account_group), 0o750)?;
-    let open = |path: &Path| {
+    let open_for_account = |path: &Path| {
         let file = fs::File::options().create(true).append(true).mode(0o600).open(path)?;
         fchown(&file, Some(uid), Some(uid)).map(|()| file)
     };
-    open(&path.with_extension("said"))?;
-    let new = path.with_extension("new");
-    fs::remove_file(&new).ok();
-    open(&new)?.write_all(plan)?;
-    fs::rename(new, path)
+    open_for_account(&path.with_extension("said"))?;
+    let temp_path = path.with_extension("new");
+    fs::remove_file(&temp_path).ok();
+    open_for_account(&temp_path)?.write_all(plan)?;
+    fs::rename(temp_path, path)
 }
 
-pub(super) fn read(path: &Path) -> Option<RunPlan> {
+pub(super) fn read_plan(path: &Path) -> Option<RunPlan> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-/// Joins `relative` to `dir`, or returns `None` if the result would lie outside `dir`. Such names come from other machines.
+/// Joins `relative` to `dir`, or returns `None` if the result would lie outside `dir`. Use this for paths that come from other
+/// machines and so cannot be trusted.
 pub(super) fn join_inside(dir: &Path, relative: &str) -> Option<PathBuf> {
-    let is_plain =
+    let stays_inside =
         Path::new(relative).components().all(|part| matches!(part, std::path::Component::Normal(_)));
-    (is_plain && !relative.is_empty()).then(|| dir.join(relative))
+    (stays_inside && !relative.is_empty()).then(|| dir.join(relative))
 }
 
-/// Removes a directory, even if it has write-protected folders, as Go's module cache does.
-pub(super) fn remove(dir: &Path) -> std::io::Result<()> {
+/// Removes a directory tree, even if it contains write-protected directories, such as those of Go's module cache.
+pub(super) fn force_remove_dir(dir: &Path) -> std::io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {

@@ -1,10 +1,13 @@
-//! The life cycle of a session run, which is one start of a session on this host. The run is prepared, then four loops run beside
-//! the agent program, and finally its end is stored.
+//! The life cycle of a session run, which is one start of a coding agent's session on this host. The run is prepared, then four
+//! loops run beside the coding agent, and finally its last transcript lines and files are stored.
 //!
-//! The loops copy the program's transcripts into the journal (the run's append-only log), upload the journal and report the
-//! session's state, take checkpoints (snapshots of the work tree), and forward questions. Uploads go to the store on the nodes. A
-//! turn is one message from the user and all the work that follows from it. A run's epoch is the number that identifies it,
-//! and its plan says what it needs to start and how far it has got.
+//! The first loop copies the coding agent's transcripts into the journal (the run's append-only log). The second uploads the
+//! journal to the store, where the cluster's nodes keep sessions, and reports the session's summary. The third takes checkpoints
+//! (snapshots of the work tree). The fourth forwards the coding agent's questions to the people who answer them.
+//!
+//! A turn is one message from the user and all the work that follows from it. The runner is a supervised process that waits
+//! until the run is prepared, and then starts the coding agent. A run's epoch is its identifying number, and its plan says what
+//! the run needs to start and how far it has got. A run is reported as *closed* when this host has nothing more to store for it.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -12,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::{Activity, Kind, Mode};
-use stratavore_journal::{Record, Why, names, remote};
+use stratavore_journal::{CheckpointReason, Record, names, remote};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{self, RunnerState, SessionSummary};
 use tokio::sync::Notify;
@@ -21,19 +24,22 @@ use tracing::warn;
 
 use super::entrypoint::{NOT_STARTED, StatusWriter};
 use super::journal::{Journal, SECRET_BYTES_MIN, redact};
-use super::pressure::Rank;
-use super::{Error, Gateway, RunPlan, SessionDir, Sessions, blocking, locked, memory, now_ms, prepare};
+use super::pressure::ParkingRank;
+use super::{
+    Error, GatewayClient, RunPlan, SessionDir, Sessions, lock_ignoring_poison, memory, now_ms, prepare,
+    run_blocking,
+};
 use crate::epoch::RunnerKey;
 use crate::ledger::read_unstarted_exit;
 use crate::shim::exit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// If only the token counts and the last sentence change during a turn, they are reported this often, because each report is an
-/// entry in the Raft log.
+/// Changes to only the token counts and the coding agent's last sentence are reported at most this often during a turn, because
+/// each report is an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// While the program is idle, only processes that it left running can change the tree, so checkpoints are taken this many times
-/// less often.
+/// While the coding agent is idle, only its background processes can change the work tree, so the interval between checkpoints is
+/// multiplied by this factor.
 const IDLE_FACTOR: u32 = 20;
 
 /// A session run whose files are in place.
@@ -43,7 +49,7 @@ pub(crate) struct SessionRun {
     pub(super) session_dir: SessionDir,
     pub(super) plan: RunPlan,
     /// Makes calls to the nodes on behalf of this run.
-    pub(super) gateway: Gateway,
+    pub(super) gateway: GatewayClient,
     /// The values to redact from everything that is stored.
     pub(super) secrets: Vec<String>,
     /// Locked on blocking threads only.
@@ -63,52 +69,54 @@ pub(crate) struct SessionRun {
 pub(super) struct JournalView {
     pub(super) length: u64,
     pub(super) summary: SessionSummary,
-    /// Whether the program was within a turn at the last poll. Polls count only while the program runs and is not being stopped; before
-    /// the first such poll it is `None`.
+    /// Whether the coding agent was within a turn at the last poll for which `SessionRun::is_running` was true. This is `None`
+    /// before the first such poll.
     pub(super) busy: Option<bool>,
-    /// The turn of the newest permanent checkpoint. One that is taken within a turn is only kept until the next.
+    /// The turn of the newest permanent checkpoint. A checkpoint within a turn is not permanent: the next checkpoint replaces it.
     checkpointed_turn: u32,
     /// The turn up to which the transcripts' token counts have been recorded for budgets.
     metered_turn: u32,
 }
 
-/// Manages a session run from its start request until its end is stored, and retries after errors.
+/// Manages a session run from its start request until its final state is stored, and retries after errors.
 pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, plan: RunPlan) {
     let lock = sessions.lock_of(&session_dir.session);
     let runner = plan.runner.clone();
     if plan.start.kind != Kind::Command {
-        // The rank decides how early the run is stopped if memory runs short.
-        let rank = Rank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
-        locked(&sessions.ranks).insert(runner.clone(), rank);
+        // If memory runs short, the run with the lowest rank is evicted first. Eviction is one kind of *parking*: the run is
+        // stopped, and the cluster resumes the session later. Only coding agents are ranked, not plain commands.
+        let rank = ParkingRank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
+        lock_ignoring_poison(&sessions.parking_ranks).insert(runner.clone(), rank);
     }
     let _guard = loop {
         let guard = lock.lock().await;
-        // An earlier session run still has to read its last lines from the transcripts.
-        if !session_dir.plans().iter().any(|earlier| earlier.epoch < plan.epoch && earlier.ended_ms == 0) {
+        // Wait for any earlier run of the session to end, since it still has to read its last lines from the transcripts.
+        if !session_dir.read_plans().iter().any(|other| other.epoch < plan.epoch && other.ended_ms == 0) {
             break guard;
         }
         drop(guard);
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    while let Some(plan) = super::session_dir::read(&session_dir.plan(plan.epoch))
-        && let Err(error) = Box::pin(prepare_and_follow(&sessions, &session_dir, plan)).await
+    while let Some(plan) = super::session_dir::read_plan(&session_dir.plan_path(plan.epoch))
+        && let Err(error) = Box::pin(prepare_and_run(&sessions, &session_dir, plan)).await
     {
-        warn!(session = session_dir.session, %error, "the session cannot be followed; retrying");
+        warn!(session = session_dir.session, %error, "managing the session run failed; retrying");
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    locked(&sessions.ranks).remove(&runner);
-    locked(&sessions.ports).remove(&runner);
+    lock_ignoring_poison(&sessions.parking_ranks).remove(&runner);
+    lock_ignoring_poison(&sessions.ports).remove(&runner); // Frees the run's reserved network ports.
 }
 
-async fn prepare_and_follow(
+async fn prepare_and_run(
     sessions: &Arc<Sessions>,
     session_dir: &SessionDir,
     mut plan: RunPlan,
 ) -> Result<(), Error> {
-    let session_dir = &session_dir.for_account(plan.account.as_ref());
+    let session_dir = &session_dir.for_account(plan.account.as_ref()); // The runner can have its own Unix account.
     if !plan.ready && plan.failed.is_none() {
         let mut gateway = sessions.gateway(&session_dir.session, plan.epoch);
-        gateway.status_writer = Arc::new(StatusWriter::of(session_dir, plan.epoch));
+        // While the runner waits for the preparation, it prints the progress messages from this writer.
+        gateway.status_writer = Arc::new(StatusWriter::for_epoch(session_dir, plan.epoch));
         let cancel_at_runner_end = async {
             while runner_state(sessions, &plan).is_some() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -128,17 +136,17 @@ async fn prepare_and_follow(
         session_dir.save(&plan).await?;
     }
     if plan.ready {
-        let session_run = SessionRun::load(sessions, session_dir, plan.clone()).await?;
-        locked(&sessions.live).insert(session_dir.session.clone(), Arc::clone(&session_run));
+        let run = SessionRun::load(sessions, session_dir, plan.clone()).await?;
+        lock_ignoring_poison(&sessions.active_runs).insert(session_dir.session.clone(), Arc::clone(&run));
         let ended = CancellationToken::new();
         tokio::join!(
-            session_run.poll_loop(&ended),
-            ended.run_until_cancelled(session_run.report_loop()),
-            Box::pin(session_run.checkpoint_loop(&ended)),
-            Box::pin(super::questions::forward(&session_run, &ended))
+            run.poll_loop(&ended),
+            ended.run_until_cancelled(run.report_loop()),
+            Box::pin(run.checkpoint_loop(&ended)),
+            Box::pin(super::questions::forward(&run, &ended))
         );
-        locked(&sessions.live).remove(&session_dir.session);
-        plan.stored = Box::pin(session_run.store_end()).await?;
+        lock_ignoring_poison(&sessions.active_runs).remove(&session_dir.session);
+        plan.stored = Box::pin(run.store_final_state()).await?;
     } else {
         let activity = if plan.failed.is_some() { "failed" } else { "starting" }.into();
         let summary = SessionSummary {
@@ -147,7 +155,7 @@ async fn prepare_and_follow(
             closed: true,
             ..Default::default()
         };
-        sessions.notes.submit(&session_dir.session, plan.epoch, summary).await;
+        sessions.pending_summaries.submit(&session_dir.session, plan.epoch, summary).await;
         plan.stored = true;
     }
     session_dir.save(&RunPlan { ended_ms: now_ms(), ..plan }).await
@@ -155,20 +163,21 @@ async fn prepare_and_follow(
 
 /// The state of the plan's runner, or `None` if the runner has ended.
 fn runner_state(sessions: &Sessions, plan: &RunPlan) -> Option<RunnerState> {
-    let (key, data_dir): (RunnerKey, _) = (plan.runner.parse().ok()?, sessions.registry.dir());
+    let (key, data_dir): (RunnerKey, _) = (plan.runner.parse().ok()?, sessions.registry.data_dir());
     if let Some(client) = sessions.registry.client(&key) {
         return Some(client.observation().state())
             .filter(|state| !matches!(state, RunnerState::Terminated | RunnerState::Failed));
     }
-    let dir = data_dir.runner(&key);
+    // There is no connection to the runner, so look on disk. An *unstarted exit* records that it ended without ever starting.
+    let dir = data_dir.epoch_dir(&key);
     let has_ended = !dir.exists()
         || matches!(exit::read(&dir), Ok(Some(_)))
         || read_unstarted_exit(data_dir, &key).is_some();
     (!has_ended).then_some(RunnerState::Starting)
 }
 
-/// Describes the exit, unless it was requested or successful.
-fn failure(exit: &v1::Exit) -> Option<String> {
+/// Describes how the process failed. Returns `None` if it succeeded or was asked to stop.
+fn describe_failure(exit: &v1::Exit) -> Option<String> {
     match exit.reason.as_str() {
         "exited" => exit.code.filter(|code| *code != 0).map(|code| format!("exited with {code}")),
         "signaled" => exit.signal.map(|signal| format!("ended by signal {signal}")),
@@ -189,13 +198,14 @@ impl SessionRun {
     pub(super) async fn load_with(
         sessions: &Arc<Sessions>,
         session_dir: &SessionDir,
-        gateway: Gateway,
+        gateway: GatewayClient,
         plan: RunPlan,
     ) -> Result<Arc<Self>, Error> {
+        // The call needs no argument, but a protobuf `oneof` case must have a value. The reply lists the secrets in `words`.
         let mut secrets = gateway.call_with_retry(Call::Secrets(true)).await?.words;
         secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
         let (sessions, session_dir) = (Arc::clone(sessions), session_dir.for_account(plan.account.as_ref()));
-        let session_run = blocking(move || {
+        let run = run_blocking(move || {
             let journal = Journal::open(&session_dir, &plan)?;
             let tree = plan.start.tree.to_string_lossy().into();
             let summary = SessionSummary {
@@ -223,43 +233,42 @@ impl SessionRun {
         })
         .await?;
         // An empty operation, to fill `view` from the journal.
-        session_run.journal(|_, _| Ok(())).await?;
-        Ok(session_run)
+        run.with_journal(|_, _| Ok(())).await?;
+        Ok(run)
     }
 
-    pub(super) fn tree(&self) -> &Path {
+    pub(super) fn work_tree(&self) -> &Path {
         &self.plan.start.tree
     }
 
-    /// Whether the program runs and is not being stopped.
+    /// Whether the coding agent runs and is not being stopped.
     pub(super) fn is_running(&self) -> bool {
         runner_state(&self.sessions, &self.plan) == Some(RunnerState::Running)
     }
 
     /// Runs a blocking operation on the journal, and then updates `view`.
-    pub(super) async fn journal<T: Send + 'static>(
+    pub(super) async fn with_journal<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self, &mut Journal) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        let session_run = Arc::clone(self);
-        blocking(move || {
-            let mut journal = locked(&session_run.journal);
-            let result = work(&session_run, &mut journal)?;
-            locked(&session_run.view).update(&journal);
-            session_run.changed.notify_one();
+        let run = Arc::clone(self);
+        run_blocking(move || {
+            let mut journal = lock_ignoring_poison(&run.journal);
+            let result = work(&run, &mut journal)?;
+            lock_ignoring_poison(&run.view).update(&journal);
+            run.changed.notify_one();
             Ok(result)
         })
         .await
     }
 
     /// Copies new transcript lines into the journal, and updates the session's activity.
-    async fn poll_program(self: &Arc<Self>) -> Result<(), Error> {
-        self.journal(|session_run, journal| {
-            let status = session_run
-                .session_dir
-                .owner
-                .status(session_run.plan.start.kind, session_run.session_dir.agent())?;
-            let followed = journal.follow(&session_run.session_dir, &session_run.secrets);
+    async fn poll_coding_agent(self: &Arc<Self>) -> Result<(), Error> {
+        self.with_journal(|run, journal| {
+            let Self { sessions, session_dir, plan, secrets, .. } = run;
+            // `owner` reads the coding agent's status as the Unix account that owns the files.
+            let status = session_dir.owner.status(plan.start.kind, session_dir.coding_agent_home())?;
+            let appended = journal.append_new_transcript_lines(session_dir, secrets);
             let (activity, detail, until_ms) = match journal.reader.activity(&status) {
                 Activity::Unknown => ("", String::new(), 0),
                 Activity::Working => ("working", String::new(), 0),
@@ -268,60 +277,52 @@ impl SessionRun {
                 Activity::Throttled { until_ms } => ("throttled", String::new(), until_ms.unwrap_or(0)),
                 Activity::Failed { error } => ("failed", error, 0),
             };
-            // This is checked after the status was read. Stopping the program also ends its turn, which must not count as being
-            // idle.
-            let is_running = session_run.is_running();
-            let client = session_run
-                .plan
-                .runner
-                .parse()
-                .ok()
-                .and_then(|key| session_run.sessions.registry.client(&key));
-            let mut view = locked(&session_run.view);
+            // Check this after reading the status: a coding agent that is being stopped ends its turn, and would look idle.
+            let is_running = run.is_running();
+            let client = plan.runner.parse().ok().and_then(|key| sessions.registry.client(&key));
+            let mut view = lock_ignoring_poison(&run.view);
             view.update(journal);
             view.summary.attached =
                 is_running && client.is_some_and(|client| client.observation().viewers > 0);
-            // If the proxy to the AI model holds back a request, for a budget or a rate limit, show that instead.
-            let proxy_wait = session_run
-                .sessions
-                .meter
-                .proxy_wait(&session_run.plan.runner, view.summary.until_ms)
-                .filter(|_| activity != "waiting");
+            // The host's proxy to the AI model can hold back a request. The activity is then "throttled" for a rate limit, or
+            // "parked" for a used-up budget (without stopping the run). Waiting for a person takes precedence over both.
+            let proxy_wait = sessions.meter.held_request_status(&plan.runner, view.summary.until_ms);
+            let proxy_wait = proxy_wait.filter(|_| activity != "waiting");
             let (activity, detail, until_ms) = proxy_wait.unwrap_or((activity, detail, until_ms));
             if is_running && !activity.is_empty() {
                 view.busy = Some(matches!(activity, "working" | "waiting" | "throttled" | "parked"));
             }
             let summary = &mut view.summary;
             (summary.activity, summary.detail, summary.until_ms) =
-                (activity.into(), redact(&session_run.secrets, detail), until_ms);
+                (activity.into(), redact(secrets, detail), until_ms);
             drop(view);
-            followed.and_then(|()| session_run.estimate(false))
+            appended.and_then(|()| run.record_token_counts(false))
         })
         .await
     }
 
     /// Records the transcripts' token counts for budgets, if a turn has ended since the last call or `force` is set.
-    pub(super) fn estimate(&self, force: bool) -> std::io::Result<()> {
-        let JournalView { summary, metered_turn, .. } = locked(&self.view).clone();
+    pub(super) fn record_token_counts(&self, force: bool) -> std::io::Result<()> {
+        let JournalView { summary, metered_turn, .. } = lock_ignoring_poison(&self.view).clone();
         if force || summary.turns != metered_turn {
-            self.sessions.meter.estimate(&self.plan.runner, &summary)?;
-            locked(&self.view).metered_turn = summary.turns;
+            self.sessions.meter.record_transcript_usage(&self.plan.runner, &summary)?;
+            lock_ignoring_poison(&self.view).metered_turn = summary.turns;
         }
         Ok(())
     }
 
     async fn poll_loop(self: &Arc<Self>, ended: &CancellationToken) {
         while runner_state(&self.sessions, &self.plan).is_some() {
-            if let Err(error) = self.poll_program().await {
-                self.set_problem(Err(error));
+            if let Err(error) = self.poll_coding_agent().await {
+                self.record_storage_outcome(Err(error));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         ended.cancel();
     }
 
-    /// After each change, uploads the journal and then reports the summary. In this order the summary never refers to data that the
-    /// store lacks (rule S6 in docs/protocol.md).
+    /// After each change, uploads the journal and then reports the summary. This order ensures that the summary never refers to
+    /// data that the store lacks (rule S6 in docs/protocol.md).
     async fn report_loop(&self) {
         let (mut reported, mut reported_at) = (SessionSummary::default(), Instant::now());
         let without_progress = |summary: &SessionSummary| match summary.activity.as_str() {
@@ -334,20 +335,21 @@ impl SessionRun {
             },
             _ => summary.clone(),
         };
-        let mut link = self.sessions.link.subscribe();
+        let Self { sessions, session_dir, plan, .. } = self;
+        let mut connection = sessions.node_connection.subscribe();
         loop {
             self.changed.notified().await;
-            let mut summary = locked(&self.view).summary.clone();
+            let mut summary = lock_ignoring_poison(&self.view).summary.clone();
             let uploaded = self.upload_journal().await;
             if let Err(error) = &uploaded {
                 summary.problem = format!("the transcript is not stored: {error}");
             }
-            let is_new_link = link.borrow_and_update().has_changed();
-            if is_new_link
+            let has_reconnected = connection.borrow_and_update().has_changed();
+            if has_reconnected
                 || without_progress(&summary) != without_progress(&reported)
                 || (summary != reported && reported_at.elapsed() > PROGRESS_INTERVAL)
             {
-                self.sessions.notes.submit(&self.session_dir.session, self.plan.epoch, summary.clone()).await;
+                sessions.pending_summaries.submit(&session_dir.session, plan.epoch, summary.clone()).await;
                 (reported, reported_at) = (summary, Instant::now());
             }
             if uploaded.is_err() {
@@ -359,10 +361,11 @@ impl SessionRun {
     /// Uploads the journal, and returns when a majority of the nodes has all of it.
     pub(super) async fn upload_journal(&self) -> Result<(), Error> {
         let mut uploaded = self.uploaded.lock().await;
-        let (length, epoch) = (locked(&self.view).length, self.plan.epoch);
+        let (length, epoch) = (lock_ignoring_poison(&self.view).length, self.plan.epoch);
         if *uploaded < length {
             let key = names::journal(&self.session_dir.session, epoch);
-            remote::upload(&self.gateway, &key, &self.session_dir.journal(epoch), *uploaded, length).await?;
+            remote::upload(&self.gateway, &key, &self.session_dir.journal_path(epoch), *uploaded, length)
+                .await?;
             *uploaded = length;
         }
         Ok(())
@@ -371,90 +374,98 @@ impl SessionRun {
     async fn checkpoint_loop(self: &Arc<Self>, ended: &CancellationToken) {
         let period = Duration::from_secs(self.sessions.config.checkpoint_seconds.max(1).into());
         let (mut attempted_at, mut attempted_turn) = (Instant::now(), 0);
-        let mut link = self.sessions.link.subscribe();
+        let mut connection = self.sessions.node_connection.subscribe();
         // Treat the current connection to a node as new, so that the first round uploads whatever the store lacks.
-        link.mark_changed();
+        connection.mark_changed();
         while ended.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
-            let JournalView { summary, busy, checkpointed_turn, .. } = locked(&self.view).clone();
-            let why = if summary.turns > checkpointed_turn { Why::Turn } else { Why::Work };
+            let JournalView { summary, busy, checkpointed_turn, .. } =
+                lock_ignoring_poison(&self.view).clone();
+            let has_turn_ended = summary.turns > checkpointed_turn;
+            let reason = if has_turn_ended { CheckpointReason::Turn } else { CheckpointReason::Work };
             let is_idle = busy == Some(false) && summary.problem.is_empty();
-            let is_new_link = link.borrow_and_update().has_changed();
-            if is_new_link && let Err(error) = Box::pin(self.upload_missing()).await {
-                self.set_problem(Err(error));
+            let has_reconnected = connection.borrow_and_update().has_changed();
+            if has_reconnected && let Err(error) = Box::pin(self.upload_missing()).await {
+                self.record_storage_outcome(Err(error));
             }
-            if (why == Why::Turn && summary.turns > attempted_turn)
+            if (has_turn_ended && summary.turns > attempted_turn)
                 || attempted_at.elapsed() >= period * if is_idle { IDLE_FACTOR } else { 1 }
             {
                 (attempted_at, attempted_turn) = (Instant::now(), summary.turns);
-                let stored = self.checkpoint(why).await;
-                self.set_problem(stored.and(self.share_memory().await));
+                let stored = self.save_checkpoint(reason).await;
+                self.record_storage_outcome(stored.and(self.upload_memory_files().await));
             }
         }
     }
 
-    async fn share_memory(&self) -> Result<(), Error> {
+    /// Uploads the notes that the coding agent keeps across conversations, so that other sessions of the project get them.
+    async fn upload_memory_files(&self) -> Result<(), Error> {
         match self.plan.start.kind {
             Kind::Command => Ok(()),
             _ => memory::publish(&self.gateway, &self.session_dir, &self.plan, &self.secrets).await,
         }
     }
 
-    /// Puts a failure to store something into the session's summary, where it stays until this is called with a success. The
-    /// program keeps running.
-    pub(super) fn set_problem(&self, outcome: Result<(), Error>) {
+    /// Shows a storage error in the session's summary, or clears the error if `outcome` is `Ok`. The coding agent keeps running.
+    pub(super) fn record_storage_outcome(&self, outcome: Result<(), Error>) {
         let problem = outcome.err().map(|error| format!("not stored: {error}")).unwrap_or_default();
-        let before = std::mem::replace(&mut locked(&self.view).summary.problem, problem.clone());
-        if !problem.is_empty() && problem != before {
+        let old = std::mem::replace(&mut lock_ignoring_poison(&self.view).summary.problem, problem.clone());
+        if !problem.is_empty() && problem != old {
             warn!(session = self.session_dir.session, problem);
         }
         self.changed.notify_one();
     }
 
-    /// Called after the program has exited. It stores the last transcript lines and the tree, and then reports the session as
-    /// closed, which the session's next host waits for. Returns whether everything was stored.
-    async fn store_end(self: &Arc<Self>) -> Result<bool, Error> {
-        self.poll_program().await?;
-        self.journal(|session_run, journal| {
-            session_run.estimate(true)?;
-            let dir =
-                session_run.plan.runner.parse().map(|key| session_run.sessions.registry.dir().runner(&key));
+    /// Stores the last transcript lines and the work tree after the coding agent has exited. It then reports the session as
+    /// closed. The next host to run the session waits for that report. Returns whether everything was stored.
+    async fn store_final_state(self: &Arc<Self>) -> Result<bool, Error> {
+        self.poll_coding_agent().await?;
+        self.with_journal(|run, journal| {
+            let Self { sessions, plan, view, .. } = run;
+            run.record_token_counts(true)?;
+            let dir = plan.runner.parse().map(|key| sessions.registry.data_dir().epoch_dir(&key));
             let exit = dir.ok().and_then(|dir| exit::read(&dir).ok()??.observation?.exit);
-            let failure = exit.as_ref().and_then(failure);
-            if let Some(detail) = failure.filter(|_| locked(&session_run.view).summary.activity != "failed") {
-                let summary = &mut locked(&session_run.view).summary;
+            let failure = exit.as_ref().and_then(describe_failure);
+            if let Some(detail) = failure.filter(|_| lock_ignoring_poison(view).summary.activity != "failed")
+            {
+                let summary = &mut lock_ignoring_poison(view).summary;
                 (summary.activity, summary.detail) =
-                    ("failed".into(), format!("{detail}: stratavore logs {}", session_run.plan.start.name));
+                    ("failed".into(), format!("{detail}; run `stratavore logs {}`", plan.start.name));
             }
-            let own_exit = exit.filter(|exit| exit.reason == "exited");
-            let by_itself = own_exit.as_ref().is_some_and(|exit| exit.code != Some(NOT_STARTED.into()));
-            let (busy, in_turn) = (
-                locked(&session_run.view).busy.filter(|_| own_exit.is_none()),
-                journal.reader.summary().in_turn,
-            );
-            // `cut` says that the next run must continue an interrupted turn. In a terminal the status overrules the transcript,
-            // because Esc may end a turn without a line. A first message that was never processed counts as an interrupted turn.
-            let is_idle_terminal = busy == Some(false) && session_run.plan.start.mode == Mode::Terminal;
+            let voluntary_exit = exit.filter(|exit| exit.reason == "exited");
+            // The runner exits with `NOT_STARTED` if it could not start the coding agent.
+            let exited_by_itself =
+                voluntary_exit.as_ref().is_some_and(|exit| exit.code != Some(NOT_STARTED.into()));
+            let busy = lock_ignoring_poison(view).busy.filter(|_| voluntary_exit.is_none());
+            let in_turn = journal.reader.summary().in_turn;
+            // Record whether a turn was interrupted, so that the next run can continue it. In a terminal, `busy` overrules the
+            // transcript's `in_turn`, because pressing Esc can end a turn without adding a transcript line.
+            let is_idle_terminal = busy == Some(false) && plan.start.mode == Mode::Terminal;
+            // The run was started with a message, but has not completed any turn. That also counts as an interruption.
             let has_unprocessed_message =
-                session_run.plan.start.message.is_some() && journal.turns == journal.turns_before;
-            let cut =
-                !by_itself && !is_idle_terminal && (busy == Some(true) || in_turn || has_unprocessed_message);
-            if journal.has_end { Ok(()) } else { journal.append([Record::End { cut, by_itself }]) }
+                plan.start.message.is_some() && journal.turns == journal.turns_before;
+            let was_interrupted = !exited_by_itself
+                && !is_idle_terminal
+                && (busy == Some(true) || in_turn || has_unprocessed_message);
+            let end = Record::End { cut: was_interrupted, by_itself: exited_by_itself };
+            if journal.has_end { Ok(()) } else { journal.append([end]) }
         })
         .await?;
         let uploaded = Box::pin(self.upload_missing()).await;
-        let stored = uploaded.and(self.checkpoint(Why::End).await).and(self.share_memory().await);
+        let stored = uploaded
+            .and(self.save_checkpoint(CheckpointReason::End).await)
+            .and(self.upload_memory_files().await);
         let is_stored = stored.is_ok();
-        self.set_problem(stored);
+        self.record_storage_outcome(stored);
         self.sessions.meter.flush(&self.plan.runner).await;
-        locked(&self.view).summary.closed = true;
+        lock_ignoring_poison(&self.view).summary.closed = true;
         self.report_summary().await;
         Ok(is_stored)
     }
 
     /// Reports the current summary, and returns when the cluster has committed it.
     pub(super) async fn report_summary(&self) {
-        let summary = locked(&self.view).summary.clone();
-        self.sessions.notes.submit(&self.session_dir.session, self.plan.epoch, summary).await;
+        let summary = lock_ignoring_poison(&self.view).summary.clone();
+        self.sessions.pending_summaries.submit(&self.session_dir.session, self.plan.epoch, summary).await;
     }
 }
 
@@ -463,11 +474,11 @@ impl JournalView {
         if self.length == journal.length {
             return;
         }
-        let (totals, last) = (journal.totals(), journal.last.as_ref());
+        let (totals, last) = (journal.totals(), journal.newest_checkpoint.as_ref());
         self.length = journal.length;
-        self.checkpointed_turn = journal.base.as_ref().map_or(0, |mark| mark.turn);
+        self.checkpointed_turn = journal.permanent_checkpoint.as_ref().map_or(0, |record| record.turn);
         self.summary = SessionSummary {
-            own_id: totals.own_id,
+            own_id: totals.own_id, // The coding agent's own id for the conversation.
             title: totals.title,
             model: journal.reader.summary().model.unwrap_or_default(),
             turns: totals.turns,
@@ -476,12 +487,12 @@ impl JournalView {
             output_tokens: totals.output_tokens,
             cache_tokens: totals.cache_tokens,
             files_changed: totals.files_changed,
-            checkpoint: last.map(|mark| mark.checkpoint.commit.clone()).unwrap_or_default(),
-            checkpoint_turn: last.map_or(0, |mark| mark.turn),
+            checkpoint: last.map(|record| record.checkpoint.commit.clone()).unwrap_or_default(),
+            checkpoint_turn: last.map_or(0, |record| record.turn),
             checkpoint_bytes: last
-                .map_or(0, |mark| mark.checkpoint.packs.iter().map(|pack| pack.bytes).sum()),
-            checkpoint_at_ms: last.map_or(0, |mark| mark.at_ms),
-            left_out: last.map(|mark| mark.checkpoint.left_out.clone()).unwrap_or_default(),
+                .map_or(0, |record| record.checkpoint.packs.iter().map(|pack| pack.bytes).sum()),
+            checkpoint_at_ms: last.map_or(0, |record| record.at_ms),
+            left_out: last.map(|record| record.checkpoint.left_out.clone()).unwrap_or_default(),
             ..std::mem::take(&mut self.summary)
         };
     }

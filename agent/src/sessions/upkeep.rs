@@ -1,8 +1,11 @@
-//! Maintains the files of sessions that no longer run on this host (resting sessions). It uploads what the store on the nodes
-//! lacks, removes deleted sessions, and evicts old ones to free disk space. It also reports changes in the host's installed
-//! programs.
+//! A background task of the host agent (the daemon on each host). It maintains the files of *resting* sessions, which are
+//! conversations with a coding agent that no longer run on this host. The cluster's nodes keep a copy of each session in the
+//! *store*. The task uploads what the store lacks, removes deleted sessions, and evicts old sessions from this host to free disk
+//! space. It also reports changes in which coding agents are installed.
 //!
-//! Each run of a session leaves a plan file, a journal (the log of the conversation) and checkpoints (snapshots of the work tree).
+//! A *run* is one start of a session, and is identified by a number, its *epoch*. Each run leaves a *plan* (a file with the run's
+//! settings and progress), a *journal* (the log of the conversation) and *checkpoints* (snapshots of the session's *work tree*,
+//! the directory in which the coding agent works).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,96 +13,115 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use stratavore_checkpoint::Checkpoint;
-use stratavore_journal::{Point, Why, conversation};
+use stratavore_journal::{CheckpointReason, Point, conversation};
 use stratavore_proto::v1::Words;
 use stratavore_proto::v1::host_call::Call;
 use tracing::{info, warn};
 
-use super::programs::Programs;
-use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, blocking, now_ms, session_dir};
+use super::programs::VersionCache;
+use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, now_ms, run_blocking, session_dir};
 use crate::disk::Disk;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// How often a host without work asks which sessions were deleted. Asking at every check would cause more traffic than all its
-/// other messages.
+/// How often a host without work asks the cluster which sessions were deleted. Asking at every `POLL_INTERVAL` would cause more
+/// traffic than all the host's other messages.
 const IDLE_QUERY_INTERVAL: Duration = Duration::from_secs(120);
-/// Intervals between scans of all plans: normally, and while the disk is full.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
-const FULL_DISK_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The normal interval between calls of [`Sessions::evict_or_upload_resting`].
+const EVICTION_INTERVAL: Duration = Duration::from_secs(300);
+/// The shorter interval that is used while the disk is full.
+const FULL_DISK_EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// The maximum number of session ids in one call.
+/// The maximum number of session ids in one call to the cluster.
 const IDS_PER_CALL_MAX: usize = 10_000;
 
-/// Runs as long as the agent does. `initial_features` are the features (such as installed programs) that the agent announces at
-/// each connection, which replace any that were reported later.
+/// Runs until the host agent exits.
+///
+/// A *feature* is a word that names an ability of this host, such as an installed coding agent. The host agent announces
+/// `initial_features` whenever it connects to a node. The cluster then forgets any features that this task has reported, so the
+/// task reports them again.
 pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) {
-    let (gateway, mut link) = (sessions.gateway("", 0), sessions.link.subscribe());
-    let (mut reported_features, mut swept_at, mut unchecked) =
+    // The gateway is the node that this host is connected to. These calls concern no particular run, so the session id and the
+    // epoch are left empty.
+    let (gateway, mut connection) = (sessions.gateway("", 0), sessions.node_connection.subscribe());
+    let (mut reported_features, mut last_eviction_at, mut sessions_to_compare) =
         (initial_features.clone(), Instant::now(), Vec::new());
-    let mut programs = Programs::default();
+    let mut program_versions = VersionCache::default();
     let mut queried_at = Instant::now();
-    link.mark_changed();
+    connection.mark_changed();
     loop {
-        let is_new_link = tokio::time::timeout(POLL_INTERVAL, link.changed()).await.is_ok();
-        if is_new_link {
+        let is_new_connection = tokio::time::timeout(POLL_INTERVAL, connection.changed()).await.is_ok();
+        if is_new_connection {
             reported_features.clone_from(&initial_features);
         }
-        let dir = sessions.registry.dir().clone();
+        let dir = sessions.registry.data_dir().clone();
         let scanned =
-            blocking(move || Ok((SessionDir::all(&dir), Disk::new(dir.root()).bytes_to_free() > 0))).await;
+            run_blocking(move || Ok((SessionDir::list_all(&dir), Disk::new(dir.root()).bytes_to_free() > 0)))
+                .await;
         let Ok((session_dirs, is_disk_full)) = scanned else { continue };
-        let words = programs.features(&sessions.config.programs).await;
-        if words != reported_features
-            && gateway.call_once(Call::Programs(Words { words: words.clone() })).await.is_ok()
+        // `config.programs` names the coding agents to look for. `Call::Programs` reports the features to the cluster, and
+        // `Words` is a protobuf list of strings.
+        let features = program_versions.all_features(&sessions.config.programs).await;
+        if features != reported_features
+            && gateway.call_once(Call::Programs(Words { words: features.clone() })).await.is_ok()
         {
-            reported_features = words;
+            reported_features = features;
         }
-        let should_query = is_new_link
-            || !sessions.idle.load(Ordering::Relaxed)
+        // `should_reduce_traffic` is set while the host is without work.
+        let should_query_deletions = is_new_connection
+            || !sessions.should_reduce_traffic.load(Ordering::Relaxed)
             || queried_at.elapsed() > IDLE_QUERY_INTERVAL;
-        for chunk in session_dirs.chunks(IDS_PER_CALL_MAX).filter(|_| should_query) {
+        for chunk in session_dirs.chunks(IDS_PER_CALL_MAX).filter(|_| should_query_deletions) {
             queried_at = Instant::now();
-            let words = chunk.iter().map(|session_dir| session_dir.session.clone()).collect();
-            for deleted in gateway.call_once(Call::Held(Words { words })).await.unwrap_or_default().words {
+            let session_ids = chunk.iter().map(|session_dir| session_dir.session.clone()).collect();
+            // `Call::Held` lists the sessions that have files on this host. The answer lists those that were deleted.
+            for deleted in
+                gateway.call_once(Call::Held(Words { words: session_ids })).await.unwrap_or_default().words
+            {
                 if let Err(error) = sessions.delete(&deleted).await {
                     warn!(session = deleted, %error, "a deleted session cannot be removed");
                 }
             }
         }
-        // After a new connection the cluster may have been restored from a backup, so all sessions are compared with the store
-        // (rule S6 in docs/protocol.md). A running session is compared when it has ended.
-        if is_new_link {
-            unchecked.clone_from(&session_dirs);
+        // The cluster might have been restored from a backup while the host was disconnected, and the store might then lack data.
+        // So each new connection causes all sessions to be compared with the store (rule S6 in docs/protocol.md). A running
+        // session stays on the list until it has ended.
+        if is_new_connection {
+            sessions_to_compare.clone_from(&session_dirs);
         }
-        unchecked = Box::pin(sessions.upload_unless_busy(unchecked)).await;
-        if is_new_link
-            || swept_at.elapsed() > if is_disk_full { FULL_DISK_SWEEP_INTERVAL } else { SWEEP_INTERVAL }
+        sessions_to_compare = Box::pin(sessions.upload_unless_busy(sessions_to_compare)).await;
+        if is_new_connection
+            || last_eviction_at.elapsed()
+                > if is_disk_full { FULL_DISK_EVICTION_INTERVAL } else { EVICTION_INTERVAL }
         {
-            Box::pin(sessions.sweep(session_dirs)).await;
-            swept_at = Instant::now();
+            Box::pin(sessions.evict_or_upload_resting(session_dirs)).await;
+            last_eviction_at = Instant::now();
         }
     }
 }
 
 impl Sessions {
-    /// Removes a session from this host. Call it only for a deletion that the cluster has recorded (rule S3). The output of the
-    /// session's runners shows the conversation, so it is removed too.
+    /// Removes a session from this host, or does nothing if the session is in use. Call it only for a deletion that the cluster
+    /// has recorded (rule S3). The terminal output of the session's runs contains the conversation, so that output is removed
+    /// too.
     async fn delete(&self, session: &str) -> Result<(), Error> {
         let Ok(_guard) = self.lock_of(session).try_lock_owned() else { return Ok(()) };
-        let (session_dir, data) =
-            (SessionDir::of(self.registry.dir(), session)?, self.registry.dir().clone());
+        let (session_dir, data_dir) =
+            (SessionDir::new(self.registry.data_dir(), session)?, self.registry.data_dir().clone());
+        // `run_tree_job` runs a blocking operation on a whole directory tree, and limits how many of those run at once.
         self.run_tree_job(move || {
-            for key in session_dir.plans().iter().filter_map(|plan| plan.runner.parse().ok()) {
-                session_dir::remove(&crate::shim::log::dir(&data.runner(&key)))?;
+            // A runner is the command that the cluster has started for a run. Its directory holds the terminal output.
+            for runner_key in session_dir.read_plans().iter().filter_map(|plan| plan.runner.parse().ok()) {
+                session_dir::force_remove_dir(&crate::shim::log::dir(&data_dir.epoch_dir(&runner_key)))?;
             }
-            session_dir.remove_from_accounts()?;
-            session_dir.unpublish()?;
-            Ok(session_dir::remove(&session_dir.root)?)
+            // A run that used a separate Unix account has also left files, and a copy of its plan, outside `session_dir.root`.
+            session_dir.remove_files_of_unix_accounts()?;
+            session_dir.remove_plan_copies()?;
+            Ok(session_dir::force_remove_dir(&session_dir.root)?)
         })
         .await
     }
 
-    /// Uploads what the store lacks of each session that is not in use. Returns the sessions that are in use.
+    /// For each session that is not in use, uploads the data that the store lacks. Returns the sessions that are in use.
     async fn upload_unless_busy(self: &Arc<Self>, session_dirs: Vec<SessionDir>) -> Vec<SessionDir> {
         let mut busy = Vec::new();
         for session_dir in session_dirs {
@@ -108,36 +130,37 @@ impl Sessions {
                 continue;
             };
             if let Err(error) = self.upload_missing_runs(&session_dir).await {
-                warn!(session = session_dir.session, %error, "the store lacks a part of a resting session");
+                warn!(session = session_dir.session, %error, "cannot upload the missing data of a resting session to the store");
             }
         }
         busy
     }
 
-    /// Evicts resting sessions that are old, or the oldest ones while the disk is full, and retries unfinished uploads of the
-    /// others.
-    async fn sweep(self: &Arc<Self>, session_dirs: Vec<SessionDir>) {
-        let resting = blocking(move || {
-            let if_resting = |session_dir: SessionDir| {
-                let plans = session_dir.plans();
-                let since = plans.last()?.ended_ms;
-                (since != 0).then(|| (since, plans.iter().all(|plan| plan.stored), session_dir))
+    /// Evicts the resting sessions that are older than the configured number of days. While the disk is full, it evicts newer
+    /// ones too, the oldest first. For the sessions that stay, it retries unfinished uploads.
+    async fn evict_or_upload_resting(self: &Arc<Self>, session_dirs: Vec<SessionDir>) {
+        let resting = run_blocking(move || {
+            let describe_if_resting = |session_dir: SessionDir| {
+                let plans = session_dir.read_plans();
+                // `ended_ms` is 0 until the run has ended. `stored` is set once the run is completely uploaded to the store.
+                let ended_ms = plans.last()?.ended_ms;
+                (ended_ms != 0).then(|| (ended_ms, plans.iter().all(|plan| plan.stored), session_dir))
             };
-            let mut resting: Vec<_> = session_dirs.into_iter().filter_map(if_resting).collect();
-            resting.sort_by_key(|(since, ..)| *since);
+            let mut resting: Vec<_> = session_dirs.into_iter().filter_map(describe_if_resting).collect();
+            resting.sort_by_key(|(ended_ms, ..)| *ended_ms);
             Ok(resting)
         });
-        for (since, stored, session_dir) in resting.await.unwrap_or_default() {
+        for (ended_ms, is_stored, session_dir) in resting.await.unwrap_or_default() {
             let Ok(_guard) = self.lock_of(&session_dir.session).try_lock_owned() else { continue };
-            let is_old = now_ms().saturating_sub(since) > u64::from(self.config.retain_days) * DAY_MS;
-            let done = if is_old || Disk::new(self.registry.dir().root()).bytes_to_free() > 0 {
+            let is_old = now_ms().saturating_sub(ended_ms) > u64::from(self.config.retain_days) * DAY_MS;
+            let result = if is_old || Disk::new(self.registry.data_dir().root()).bytes_to_free() > 0 {
                 self.evict(&session_dir).await
-            } else if !stored {
+            } else if !is_stored {
                 self.upload_missing_runs(&session_dir).await
             } else {
                 Ok(())
             };
-            if let Err(error) = done {
+            if let Err(error) = result {
                 warn!(session = session_dir.session, %error, "a resting session is not fully stored, so its files stay");
             }
         }
@@ -145,40 +168,50 @@ impl Sessions {
 
     /// Uploads the parts of a session's finished runs that the store lacks (rule S6). The caller holds the session's lock.
     pub(super) async fn upload_missing_runs(self: &Arc<Self>, session_dir: &SessionDir) -> Result<(), Error> {
+        // A run that is not `ready` never got as far as starting the coding agent.
         let plans: Vec<_> =
-            session_dir.plans().into_iter().filter(|plan| plan.ready && plan.ended_ms != 0).collect();
+            session_dir.read_plans().into_iter().filter(|plan| plan.ready && plan.ended_ms != 0).collect();
         let Some(newest) = plans.last() else { return Ok(()) };
-        let ends =
-            conversation::ends(&self.gateway(&session_dir.session, newest.epoch), &session_dir.session)
-                .await?;
+        // For each journal in the store, its epoch and the offset at which it ends.
+        let stored_ends = conversation::journal_ends(
+            &self.gateway(&session_dir.session, newest.epoch),
+            &session_dir.session,
+        )
+        .await?;
         let last_epoch_per_tree = last_epoch_per_tree(&plans);
         for plan in plans {
-            let length = session_dir.journal(plan.epoch).metadata()?.len();
-            let is_stored =
-                |part: &Point| ends.iter().any(|end| end.epoch == part.epoch && end.offset >= part.offset);
+            let journal_length = session_dir.journal_path(plan.epoch).metadata()?.len();
+            let is_stored = |part: &Point| {
+                stored_ends.iter().any(|end| end.epoch == part.epoch && end.offset >= part.offset)
+            };
+            // `plan.parts` are the parts of earlier runs' journals that this run continues.
             if plan.stored
                 && plan.parts.iter().all(is_stored)
-                && is_stored(&Point { epoch: plan.epoch, offset: length })
+                && is_stored(&Point { epoch: plan.epoch, offset: journal_length })
             {
                 continue;
             }
-            // The flag is cleared on disk first, so that the next agent process retries if this one exits meanwhile.
+            // `stored` is cleared on disk first, so that the upload is retried if the host agent restarts before it is done.
             session_dir.save(&RunPlan { stored: false, ..plan.clone() }).await.ok();
             let mut adjusted_plan = plan.clone();
-            if !last_epoch_per_tree.contains(&plan.epoch) || self.check_tree(&plan.start.tree).is_err() {
+            // Clearing the path of the work tree prevents a new checkpoint. That is necessary if a later run has worked in the
+            // tree, or if `check_excludes_credentials` finds that the tree would include credentials.
+            if !last_epoch_per_tree.contains(&plan.epoch)
+                || self.check_excludes_credentials(&plan.start.tree).is_err()
+            {
                 adjusted_plan.start.tree.clear();
             }
             let session_run = SessionRun::load(self, session_dir, adjusted_plan).await?;
             Box::pin(session_run.upload_missing()).await?;
             if !plan.stored && session_run.plan.has_tree() {
-                session_run.store_now().await?;
+                session_run.checkpoint_now().await?;
             }
             session_dir.save(&RunPlan { stored: true, ..plan }).await?;
         }
         Ok(())
     }
 
-    /// Makes sure that the store has a complete checkpoint of a run's current tree, and returns that checkpoint.
+    /// Makes sure that the store has a complete checkpoint of a run's work tree as it is now, and returns that checkpoint.
     pub(super) async fn ensure_stored_checkpoint(
         self: &Arc<Self>,
         session_dir: &SessionDir,
@@ -186,26 +219,33 @@ impl Sessions {
     ) -> Result<Checkpoint, Error> {
         let session_run = SessionRun::load(self, session_dir, plan).await?;
         Box::pin(session_run.upload_missing()).await?;
-        session_run.store_now().await?;
-        let last = session_run.journal(|_, journal| Ok(journal.last.clone())).await?;
-        last.filter(|mark| mark.why != Why::Work)
-            .map(|mark| mark.checkpoint)
-            .ok_or_else(|| Error::Failed("it has no checkpoint".into()))
+        session_run.checkpoint_now().await?;
+        let last_record =
+            session_run.with_journal(|_, journal| Ok(journal.newest_checkpoint.clone())).await?;
+        // The caller needs a permanent checkpoint, which `checkpoint_now` should have left as the newest. A checkpoint with the
+        // reason `Work` was taken while the coding agent was still working, and is only temporary.
+        last_record
+            .filter(|record| record.why != CheckpointReason::Work)
+            .map(|record| record.checkpoint)
+            .ok_or_else(|| Error::Failed("the session has no checkpoint".into()))
     }
 
-    /// Removes a session's files from this host, if the store has all of them except those that git ignores.
+    /// Removes a session's files from this host, provided that the store has a copy of them. Files that git ignores are removed
+    /// without a copy.
     async fn evict(self: &Arc<Self>, session_dir: &SessionDir) -> Result<(), Error> {
         self.upload_missing_runs(session_dir).await?;
-        let plans = session_dir.plans();
+        let plans = session_dir.read_plans();
         if plans.iter().any(|plan| plan.ended_ms == 0) {
             return Ok(());
         }
         let last_epoch_per_tree = last_epoch_per_tree(&plans);
         for plan in plans {
+            // Only a work tree that the session owns is removed, and so needs a checkpoint. A user's own directory stays.
             if last_epoch_per_tree.contains(&plan.epoch)
-                && session_dir.for_account(plan.account.as_ref()).owns(&plan.start.tree)
+                && session_dir.for_account(plan.account.as_ref()).owns_tree(&plan.start.tree)
             {
                 let checkpoint = self.ensure_stored_checkpoint(session_dir, plan).await?;
+                // `unsaved` counts the files that the checkpoint lacks although git does not ignore them.
                 if checkpoint.unsaved > 0 {
                     return Err(Error::Failed(format!(
                         "checkpoints leave out {}",
@@ -214,17 +254,20 @@ impl Sessions {
                 }
             }
         }
-        let cloned = session_dir.clone();
-        self.run_tree_job(move || cloned.remove_from_accounts()).await?;
-        let trash = self.registry.dir().sessions().join("removed");
-        let remove = |dir: std::path::PathBuf| self.run_tree_job(move || Ok(session_dir::remove(&dir)?));
+        let dir_for_job = session_dir.clone();
+        self.run_tree_job(move || dir_for_job.remove_files_of_unix_accounts()).await?;
+        let trash = self.registry.data_dir().sessions().join("removed");
+        let remove =
+            |dir: std::path::PathBuf| self.run_tree_job(move || Ok(session_dir::force_remove_dir(&dir)?));
+        // Remove what an interrupted eviction might have left in the trash.
         remove(trash.clone()).await?;
         {
-            let _no_begin = self.removal_lock.write().await;
-            if session_dir.plans().iter().any(|plan| plan.ended_ms == 0) {
+            // This lock keeps a new run from starting between the check and the rename.
+            let _removal_guard = self.removal_lock.write().await;
+            if session_dir.read_plans().iter().any(|plan| plan.ended_ms == 0) {
                 return Ok(());
             }
-            session_dir.unpublish()?;
+            session_dir.remove_plan_copies()?;
             tokio::fs::rename(&session_dir.root, &trash).await?;
         }
         info!(

@@ -1,8 +1,10 @@
-//! A worker is a process through which the agent accesses the files of an isolated runner. Such a runner has a Unix account other than
-//! the agent's. The worker runs under that account, so symlinks, git configuration or hooks that the runner has planted give no access
-//! that the runner does not have itself.
+//! A *worker* is a process through which the host agent accesses the files of an isolated runner. A runner is a command that this
+//! host runs for the cluster, and it is *isolated* if it runs under a different Unix account than the agent. The worker runs
+//! under the runner's account. A runner therefore gains no access by planting symlinks, git configuration or hooks for the worker
+//! to follow.
 //!
-//! A job is one line of JSON on a socket, and so is its outcome. An open file can be passed along with it.
+//! The agent sends the worker a *job* (the name of a file operation, and its arguments) as one line of JSON on a socket. The
+//! outcome comes back as one line too, optionally with an open file.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut, Read, Write};
@@ -22,24 +24,25 @@ use rustix::net::{
 use rustix::process::DumpableBehavior;
 use serde_json::Value;
 
-use super::entrypoint::OWN_PROGRAM;
-use super::{Error, locked, owner};
+use super::entrypoint::CURRENT_EXE;
+use super::{Error, lock_ignoring_poison, owner};
 use crate::account::{self, Account};
-use crate::host_memory::{COMMAND_SCORE, set_score};
+use crate::host_memory::{COMMAND_SCORE, set_oom_score};
 use crate::runner::search_path;
 
 /// The first argument that makes `stratavore-agent` run as a worker.
-pub const ARGUMENT: &str = "session-files";
+pub const SUBCOMMAND: &str = "session-files";
 /// The worker's process name. It differs from the agent's, so that a user who searches for the agent's process does not find
 /// workers.
-const NAME: &str = "stratavore-files";
-/// Size limit for one outcome. A runner controls its files' content, and therefore the size of an outcome.
+const PROCESS_NAME: &str = "stratavore-files";
+/// The size limit for one outcome. It is needed because a runner controls the content of its files, and could make an outcome
+/// huge.
 const OUTCOME_BYTES_MAX: u64 = 256 << 20;
 
 /// The result of a job, and the open file that came with it.
 pub(super) type Outcome = (Value, Option<File>);
 
-/// The workers of one account. One is started for each concurrent job, and one is kept between jobs.
+/// The workers of one Unix account. Each concurrent job gets its own worker. At most one idle worker is kept for the next job.
 #[derive(Debug)]
 pub(super) struct Workers {
     pub(super) account: Account,
@@ -51,17 +54,18 @@ impl Workers {
         Self { account, idle: Mutex::default() }
     }
 
-    /// Runs a job and blocks until it is done. The time limit is needed because the account's runners can suspend a worker.
-    pub(super) fn call(&self, job: &str, arguments: Value, limit: Duration) -> Result<Outcome, Error> {
-        let failed = |error| {
+    /// Runs a job and blocks until it is done. The timeout is needed because the account's runners can suspend a worker.
+    pub(super) fn call(&self, job: &str, arguments: Value, timeout: Duration) -> Result<Outcome, Error> {
+        let to_error = |error| {
             Error::Failed(format!("the files of account {} cannot be reached: {error}", self.account.name()))
         };
-        let mut idle = locked(&self.idle).take();
+        let mut idle = lock_ignoring_poison(&self.idle).take();
         // Discard the idle worker if its process has ended.
         idle.take_if(|worker| !matches!(worker.process.try_wait(), Ok(None)));
-        let mut worker = idle.map_or_else(|| Worker::start(&self.account), Ok).map_err(failed)?;
-        let outcome = worker.call(job, arguments, limit).map_err(failed)?;
-        let _surplus = locked(&self.idle).replace(worker);
+        let mut worker = idle.map_or_else(|| Worker::start(&self.account), Ok).map_err(to_error)?;
+        let outcome = worker.call(job, arguments, timeout).map_err(to_error)?;
+        // If another job has left an idle worker meanwhile, that worker is dropped on return, after the lock is released.
+        let _replaced_worker = lock_ignoring_poison(&self.idle).replace(worker);
         outcome.map_err(Error::Failed)
     }
 }
@@ -75,24 +79,34 @@ struct Worker {
 impl Worker {
     fn start(account: &Account) -> io::Result<Self> {
         let (stream, worker_end) = UnixStream::pair()?;
-        let mut command = Command::new(OWN_PROGRAM);
-        command.arg0(NAME).args([ARGUMENT, &account.uid.to_string()]).current_dir("/").process_group(0);
+        let mut command = Command::new(CURRENT_EXE);
+        command
+            .arg0(PROCESS_NAME)
+            .args([SUBCOMMAND, &account.uid.to_string()])
+            .current_dir("/")
+            .process_group(0);
         command.env_clear().env("PATH", search_path()).env("HOME", account.home());
         let process =
             command.stdin(OwnedFd::from(worker_end)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self { process, socket: BufReader::new(Socket { stream, file: None }) })
     }
 
-    fn call(&mut self, job: &str, arguments: Value, limit: Duration) -> io::Result<Result<Outcome, String>> {
+    /// The outer error means that communication with the worker has failed. The inner error is that of the job.
+    fn call(
+        &mut self,
+        job: &str,
+        arguments: Value,
+        timeout: Duration,
+    ) -> io::Result<Result<Outcome, String>> {
         let stream = &mut self.socket.get_mut().stream;
-        stream.set_read_timeout(Some(limit))?;
-        stream.set_write_timeout(Some(limit))?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         stream.write_all(&json_line(&(job, arguments))?)?;
         let mut answer = Vec::new();
         match (&mut self.socket).take(OUTCOME_BYTES_MAX).read_until(b'\n', &mut answer) {
             Ok(_) if answer.ends_with(b"\n") => {}
-            Ok(_) => return Err(io::Error::other("the process that works on them has ended")),
-            Err(_) => return Err(io::Error::other("the process that works on them does not answer")),
+            Ok(_) => return Err(io::Error::other("the worker process has ended")),
+            Err(_) => return Err(io::Error::other("the worker process does not answer")),
         }
         let outcome: Result<Value, String> = serde_json::from_slice(&answer)?;
         Ok(outcome.map(|value| (value, self.socket.get_mut().file.take())))
@@ -144,22 +158,23 @@ pub fn main() -> ExitCode {
 
 fn serve() -> io::Result<()> {
     let uid = std::env::args().nth(2).and_then(|uid| uid.parse().ok()).ok_or(io::ErrorKind::InvalidInput)?;
-    // This process has inherited the agent's protection from the OOM killer. It takes the OOM score of an ordinary command
-    // instead, because the account controls the size of the files that the worker reads.
-    set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
+    // This process has inherited the agent's protection from the OOM killer. It gives up that protection and takes the OOM score
+    // of an ordinary runner, because a runner could make it use much memory by creating huge files.
+    set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     account::switch_user(uid)?;
-    // Some jobs carry the values of secrets, which the worker needs in order to keep them out of stored files. So the account must not
-    // be able to read this process's memory.
+    // Some jobs carry the values of secrets, so that the worker can leave those values out when it saves a copy of a runner's
+    // files. Other processes of the account must therefore not be able to read this process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // The worker exits as soon as the agent closes the socket. The next agent repeats an unfinished job, and expects that no other
-    // process still works on it.
+    // The worker exits as soon as the agent closes the socket, even in the middle of a job. After a restart, the agent repeats an
+    // unfinished job, and expects that no old worker is still working on it.
     std::thread::Builder::new().spawn(|| {
         while poll(&mut [PollFd::new(&io::stdin(), PollFlags::RDHUP)], None).is_err() {}
         std::process::exit(0)
     })?;
     for request in BufReader::new(&socket).split(b'\n') {
         let (job, arguments): (String, Value) = serde_json::from_slice(&request?)?;
+        // The module `owner` implements the jobs.
         let (outcome, file) = match owner::perform(&job, arguments) {
             Ok((value, file)) => (Ok(value), file),
             Err(error) => (Err(error.to_string()), None),

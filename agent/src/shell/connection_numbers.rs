@@ -1,11 +1,15 @@
-//! Recovers from a reused connection number. The agent numbers its connections to the cluster, and the cluster refuses one whose number
-//! is not the highest that it has seen from this host (rule P14 in docs/protocol.md). After the agent's data directory is restored from
-//! a backup, the numbers that it would use next have been used before, so it must skip past them.
+//! Lets the host agent (the daemon on this host) recover after it has reused a connection number.
+//!
+//! The agent numbers its connections to the cluster in ascending order. The cluster refuses a connection if it has already seen a
+//! higher number from this host (rule P14 in docs/protocol.md). That happens after the agent's data directory is restored from a
+//! backup, because the agent's counter goes back too. The agent must then continue counting from the highest number that the
+//! cluster has seen.
 
 use stratavore_proto::v1;
 
-/// The highest number that the cluster has seen, if that is why it refused the connection; else 0. The number is parsed from the end of
-/// the message, because nodes of the first release report it only there.
+/// If the connection was refused because its number was too low, returns the highest number that the cluster has seen. Otherwise
+/// returns 0. The number is parsed from the end of the message text, which works with every node (cluster server). Nodes that run
+/// the first release of Stratavore report the number nowhere else.
 #[must_use]
 pub fn highest_used_connection(refused: &v1::Refused) -> u64 {
     let last_word = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");

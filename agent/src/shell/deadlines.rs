@@ -1,90 +1,99 @@
-//! Delivers deadlines to shims. A *shim* is the process that owns one runner's terminal and outlives the agent. It kills the runner at
-//! the deadline, unless it has received a later one by then. A shim's *lease* is its deadline together with its policy for lost contact.
+//! Delivers deadlines from the host agent (the daemon on each host) to shims. A *runner* is a command that the cluster runs. Its
+//! *shim* is the process that owns the runner's terminal and outlives the agent. The shim kills the runner at the deadline. The
+//! agent keeps moving the deadline later for as long as it has contact with the cluster.
 //!
-//! Only the newest deadline of each runner is kept, and each runner has at most one request in flight, so an older request can never
-//! arrive after a newer one.
+//! The agent computes the deadline from the runner's *policy*. With the policy `keep`, the runner has no deadline once the
+//! cluster knows that it runs. Otherwise the deadline is about `hold_ms` after the last contact. A shim's *lease* consists of the
+//! deadline and the policy. The shim acts only on the deadline. It stores the policy so that a restarted agent can read it back.
+//!
+//! Only the newest deadline of each runner is kept, and each runner has at most one request in flight, so an older request can
+//! never arrive after a newer one.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tracing::warn;
 
 use super::runner::Context;
 use crate::epoch::RunnerKey;
 use crate::runner::ClientError;
 use crate::shim::wire;
-use crate::supervisor::{Deadline, DisconnectPolicy, RunnerEvent, ShimLease};
+use crate::supervisor::{Deadline, DeadlineAndPolicy, DisconnectPolicy, RunnerEvent};
 
 /// A deadline to send to a shim.
 #[derive(Debug, Clone, Copy)]
-pub struct WantedDeadline {
+pub struct QueuedDeadline {
     pub deadline: Deadline,
     /// Whether the shim must accept the deadline even if it is earlier than the current one.
-    pub lower: bool,
+    pub allow_earlier: bool,
 }
 
-/// The deadlines to send, by runner. A runner has an entry while a delivery task runs for it; the value is the next deadline to send.
+/// The deadlines to send, by runner. A runner has an entry while a delivery task (`deliver`) runs for it. The value is the next
+/// deadline to send, or `None` if the task has already taken it.
 #[derive(Debug, Default)]
 pub struct Deadlines {
-    wanted: Mutex<BTreeMap<RunnerKey, Option<WantedDeadline>>>,
+    queued: Mutex<BTreeMap<RunnerKey, Option<QueuedDeadline>>>,
 }
 
 impl Deadlines {
     /// Queues a deadline. Returns true if the caller must start a delivery task, because none is running for this runner.
-    pub fn want(&self, key: &RunnerKey, deadline: Deadline, lower: bool) -> bool {
+    pub fn enqueue(&self, key: &RunnerKey, deadline: Deadline, allow_earlier: bool) -> bool {
         match self.lock().entry(key.clone()) {
             Entry::Vacant(slot) => {
-                slot.insert(Some(WantedDeadline { deadline, lower }));
+                slot.insert(Some(QueuedDeadline { deadline, allow_earlier }));
                 true
             }
             Entry::Occupied(mut slot) => {
-                // If the replaced request had `lower` set, the new one inherits it.
-                let lower = lower || slot.get().is_some_and(|before| before.lower);
-                slot.insert(Some(WantedDeadline { deadline, lower }));
+                // The new deadline replaces any deadline that is still queued, and inherits its `allow_earlier` flag.
+                let allow_earlier =
+                    allow_earlier || slot.get().is_some_and(|replaced| replaced.allow_earlier);
+                slot.insert(Some(QueuedDeadline { deadline, allow_earlier }));
                 false
             }
         }
     }
 
     /// Takes the next deadline to send. `None` means that the delivery task must end.
-    pub fn next(&self, key: &RunnerKey) -> Option<WantedDeadline> {
-        let mut wanted = self.lock();
-        let next = wanted.get_mut(key).and_then(Option::take);
+    pub fn take_next(&self, key: &RunnerKey) -> Option<QueuedDeadline> {
+        let mut queued = self.lock();
+        let next = queued.get_mut(key).and_then(Option::take);
         if next.is_none() {
-            wanted.remove(key);
+            queued.remove(key);
         }
         next
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunnerKey, Option<WantedDeadline>>> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunnerKey, Option<QueuedDeadline>>> {
+        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The delivery task: sends queued deadlines until there is none left, and reports each answer to the supervisor, the part of
 /// the agent that decides what to do with runners.
 pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
-    while let Some(next) = context.deadlines.next(&key) {
+    while let Some(next) = context.deadlines.take_next(&key) {
+        // The registry holds the connections to the running shims.
         let Some(client) = context.registry.client(&key) else { continue };
-        let answer = client.set_lease(next.deadline.to_wire(), next.lower).await;
+        let answer = client.set_lease(next.deadline.to_wire(), next.allow_earlier).await;
         let reported_lease = match answer {
-            Ok(lease) => Some(shim_lease(Some(lease))),
-            // The task that watches this runner reports that the shim is gone.
+            Ok(lease) => Some(lease_from_wire(Some(lease))),
+            // No warning is needed: another task watches this runner and reports that the shim is gone.
             Err(ClientError::Gone) => None,
             Err(error) => {
-                warn!(runner = %key, error = chain(&error), "the shim did not accept its new deadline and keeps the previous one");
+                warn!(runner = %key, error = format_error_chain(&error), "the shim did not accept its new deadline and keeps the previous one");
                 None
             }
         };
-        context.send_event(&key, RunnerEvent::LeaseReported(reported_lease)).await;
+        context.send_event(&key, RunnerEvent::DeadlineReported(reported_lease)).await;
     }
 }
 
-/// Converts a shim's answer. A shim that is too old to support deadlines has no lease, and counts as one that keeps its runner running.
-pub(super) fn shim_lease(lease: Option<wire::Lease>) -> ShimLease {
+/// Converts the lease that a shim reported. A shim from a release without deadlines reports no lease; such a shim is treated as
+/// having the policy `keep`.
+pub(super) fn lease_from_wire(lease: Option<wire::Lease>) -> DeadlineAndPolicy {
     let lease = lease.unwrap_or(wire::Lease { deadline_ns: 0, keep: true, hold_ms: 0 });
-    let terms = DisconnectPolicy { keep: lease.keep, hold_ms: lease.hold_ms };
-    ShimLease { deadline: Deadline::from_wire(lease.deadline_ns), terms }
+    let policy = DisconnectPolicy { keep: lease.keep, hold_ms: lease.hold_ms };
+    DeadlineAndPolicy { deadline: Deadline::from_wire(lease.deadline_ns), policy }
 }

@@ -1,6 +1,9 @@
-//! Executes the core's effects. The *core* makes the agent's decisions without I/O, and the *shell* does the I/O for it. Disk writes
-//! are queued in `ops` for the next batch, and each request to a *shim* gets a task. A shim is the process that owns a runner's terminal.
-//! The *link* is the connection to a node.
+//! Executes the effects of the host agent, the daemon on a host. The host agent has two parts. The *core* makes decisions without
+//! I/O and returns them as *effects*, and the *shell* does the I/O. Disk writes are queued and later done in a batch. Each
+//! request to a shim is sent by a separate task.
+//!
+//! A *runner* is a command that the cluster runs on this host. A *shim* is the process that owns one runner's terminal; it
+//! survives a restart of the host agent. The *link* is the host agent's connection to a node.
 
 use std::sync::Arc;
 
@@ -15,58 +18,68 @@ use crate::ledger::Op;
 use crate::supervisor::Effect;
 
 impl Shell {
-    /// Starts a task for every running shim that was found at startup, and for each directory in `unresolved`, whose state is not known
-    /// yet.
-    pub(super) fn watch_adopted(&mut self, unresolved: Vec<RunnerKey>) {
-        for (key, client) in self.context.registry.all() {
+    /// Starts to watch the runners that the host agent found at startup. For each reachable shim, a task relays the shim's
+    /// reports to the core. For each runner in `unresolved`, whose state is not known yet, a task rereads the runner's directory
+    /// until the state is clear.
+    pub(super) fn watch_existing_runners(&mut self, unresolved: Vec<RunnerKey>) {
+        for (key, client) in self.context.registry.shim_clients() {
             self.tasks.spawn(runner::relay_reports(Arc::clone(&self.context), key, client));
         }
         for key in unresolved {
-            self.tasks.spawn(runner::readopt(Arc::clone(&self.context), key));
+            self.tasks.spawn(runner::reconnect(Arc::clone(&self.context), key));
         }
     }
 
-    /// Carries out the effects that the core has put into `out`, in order and without blocking.
-    pub(super) fn execute(&mut self) {
-        for effect in std::mem::take(&mut self.out) {
+    /// Carries out the effects that the core has put into `pending_effects`, in order and without blocking.
+    pub(super) fn execute_effects(&mut self) {
+        for effect in std::mem::take(&mut self.pending_effects) {
             let context = || Arc::clone(&self.context);
             match effect {
-                Effect::RecordIntents { keys, seen } => self.ops.push(Op::RecordIntents { keys, seen }),
-                Effect::EndUnstarted { key, state, reason } => {
-                    self.ops.push(Op::EndUnstarted { key, state, reason })
+                // An intent is a record on disk that a runner is about to start. `seen` is the position in the Raft log up to
+                // which the host agent has seen start requests.
+                Effect::RecordIntents { keys, seen } => {
+                    self.pending_writes.push(Op::RecordIntents { keys, received_until: seen })
                 }
-                Effect::DiscardIntent { key } => self.ops.push(Op::Discard { key }),
+                // Records on disk that the runner has ended without ever having started.
+                Effect::EndUnstarted { key, state, reason } => {
+                    self.pending_writes.push(Op::EndUnstarted { key, state, reason })
+                }
+                Effect::DiscardIntent { key } => self.pending_writes.push(Op::Discard { key }),
                 Effect::Spawn { key, start, deadline } => {
                     self.tasks.spawn(runner::start(context(), key, *start, deadline));
                 }
                 Effect::SetDeadline { key, deadline, lower } => {
-                    // `want` queues the deadline, and returns true if no task is delivering deadlines to this shim yet.
-                    if self.context.deadlines.want(&key, deadline, lower) {
+                    // The shim kills its runner at the deadline, unless it gets a later one first. `lower` allows the deadline to
+                    // move to an earlier time. `enqueue` returns true if no task is delivering deadlines to this shim yet.
+                    if self.context.deadlines.enqueue(&key, deadline, lower) {
                         self.tasks.spawn(deadlines::deliver(context(), key));
                     }
                 }
                 Effect::Stop { key, force, reason } => {
                     self.tasks.spawn(runner::stop(context(), key, force, reason));
                 }
+                // The cluster has acknowledged the runner's end, so the shim is told to exit.
                 Effect::DismissShim { key } => {
                     self.tasks.spawn(runner::dismiss_shim(context(), key));
                 }
+                // The cluster asks about a runner that is no longer in memory, so its exit record is read from disk.
                 Effect::RereadExit { key } => {
                     self.tasks.spawn(runner::reread_exit(context(), key));
                 }
-                Effect::Send(message) => self.send(*message),
+                Effect::Send(message) => self.send_periodic(*message),
                 Effect::ReportLoad => self.report_load(),
                 Effect::Failover(request) => {
-                    // If the queue is full, a failover has been requested already.
+                    // A failover is a switch to another node. If the queue is full, a failover has been requested already.
                     let _full = self.failover_requests.try_send(request);
                 }
-                Effect::Exit(cause) => self.finish = Some(cause),
+                Effect::Exit(cause) => self.exit_cause = Some(cause),
             }
         }
     }
 
-    /// Sends a periodic message, or drops it if the link's queue is full: the next period sends a new one.
-    fn send(&mut self, message: Message) {
+    /// Sends a message of a kind that is repeated periodically. The message is dropped if there is no link or the link's queue is
+    /// full, because a newer message will follow.
+    fn send_periodic(&mut self, message: Message) {
         let Some(link) = &self.link else { return };
         if link.sender.try_send(v1::AgentMessage { message: Some(message) }).is_err() {
             debug!("the link's send queue is full; a periodic message is dropped");
@@ -74,16 +87,16 @@ impl Shell {
     }
 
     fn report_load(&mut self) {
-        let data_dir = self.context.registry.dir().root();
-        let load = host::load(data_dir);
+        let data_dir = self.context.registry.data_dir().root();
+        let load = host::measure_load(data_dir);
         let report = v1::LoadReport {
-            runners: self.core.live(),
+            runners: self.core.live_runner_count(),
             load1_milli: load.load1_milli,
             memory_available_bytes: load.memory_available_bytes,
             disk_available_bytes: load.disk_available_bytes,
             last_rtt_us: self.core.last_rtt_us(),
             disk_full: self.disk_full,
         };
-        self.send(Message::Load(report));
+        self.send_periodic(Message::Load(report));
     }
 }

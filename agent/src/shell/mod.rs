@@ -1,10 +1,13 @@
-//! The *shell*: one task that owns the *core*, feeds it inputs and executes the effects that it returns. The core is the agent's
-//! I/O-free decision logic in `crate::supervisor`.
+//! The *shell* is one task in the host agent, the daemon on this host. It owns the *core*, which is the agent's I/O-free
+//! decision logic in `crate::supervisor`. The shell feeds inputs to the core and executes the effects that the core returns, but
+//! makes no decisions itself.
 //!
-//! Nothing here makes decisions. The [`Ledger`] writes the agent's files in batches on a blocking thread. One task per runner talks to
-//! its *shim*, the process that owns its terminal. The *link* is the connection to a node; the shell sees it as a bounded channel and
-//! sends reports only when that has capacity. The agent opens each connection with a *hello* message, and the node accepts it with a
-//! *welcome*.
+//! A *runner* is a command that the cluster runs on this host. One task per runner talks to the runner's *shim*, the process that
+//! owns the runner's terminal. The [`Ledger`] writes the agent's files in batches on a blocking thread.
+//!
+//! The *link* is the connection to a *node*, one of the cluster's servers. The agent opens it with a *hello* message, and the
+//! node accepts it with a *welcome*. The shell sees the link as a bounded channel, and sends reports about the runners only when
+//! that channel has capacity.
 
 pub(crate) mod connection_numbers;
 pub(crate) mod deadlines;
@@ -19,7 +22,7 @@ use futures::StreamExt;
 use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message as ToNode;
 use stratavore_proto::v1::node_message::Message as FromNode;
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
@@ -41,10 +44,11 @@ use crate::supervisor::{self, Core, Effect, FailoverRequest, HaltCause, LinkEven
 /// The capacity of the shell's input queue. Senders wait when it is full; each runner has at most one event in flight.
 pub(crate) const INPUTS_MAX: usize = 1024;
 
-/// The most inputs that are handled before their effects are executed, so that one frame and one fdatasync serve many.
+/// The most inputs that are handled before their effects are executed, so that many inputs share one message to the node and one
+/// fdatasync.
 const INPUTS_PER_TURN: usize = 256;
 
-/// How often the disk is checked, and operations that could not be written are retried.
+/// How often the shell checks whether the disk is full, and retries failed writes.
 const DISK_PERIOD: Duration = Duration::from_secs(5);
 
 /// How many shims are told to exit (*dismissed*) concurrently when the agent ends.
@@ -52,23 +56,27 @@ const DISMISSALS_MAX: usize = 32;
 /// The time limit for all dismissals together. Each shim answers within milliseconds, or its request times out.
 const DISMISS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The ledger keeps a pool of spare directories for future runners. It refills the pool this long after a batch of writes, so as not to
-/// compete for the disk with a shim that is starting its command.
+/// Each runner needs a directory, and the ledger keeps a pool of spare ones ready. This is the delay between a batch of writes
+/// and refilling that pool. It keeps the refill from competing for the disk with a shim that is starting its command.
 const REFILL_DELAY: Duration = Duration::from_millis(4);
 
 /// The longest sleep; it only keeps the timer's arithmetic from overflowing.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
-/// An input to the shell. Each link has a serial number, by which late inputs from an earlier link are recognised.
+/// An input to the shell. Each link has a serial number within this process, so that late inputs from an earlier link are
+/// recognised.
 #[derive(Debug)]
 pub(crate) enum Input {
     Runner(RunnerKey, RunnerEvent),
     /// A link is being established: build its hello.
     Hello(oneshot::Sender<v1::Hello>),
-    /// Check whether the agent may use the node that sent this welcome.
+    /// Check whether the agent is allowed to use the node that sent this welcome.
     CheckWelcome(Box<v1::Welcome>, oneshot::Sender<Result<(), String>>),
-    /// Build a lease renewal with which to test a new link. The reply is `None` unless the host's lease belongs to the given *host
-    /// epoch*. A host epoch identifies one admission of the host to the cluster.
+    /// Build a request to renew the host's *lease*, the time for which the cluster counts the host as present. Before the agent
+    /// switches to a new link, it sends this request there, to check that the node is able to renew the lease.
+    ///
+    /// A lease belongs to a *host epoch*, which lasts until the host reboots or the cluster declares its runners dead. The first
+    /// field is the host epoch from the new link's welcome. The reply is `None` unless the current lease belongs to that epoch.
     Renewal(Option<v1::Epoch>, oneshot::Sender<Option<v1::Renewal>>),
     LinkUp {
         serial: u64,
@@ -79,11 +87,11 @@ pub(crate) enum Input {
     Message(u64, FromNode),
     /// The link with this serial number has ended.
     LinkDown(u64),
-    /// Every node refuses this host's key.
+    /// Every node refuses this host's TLS key.
     Revoked,
     /// Stop every runner, then exit.
     Halt(HaltCause),
-    /// The shim of a runner whose end the cluster has acknowledged has exited.
+    /// A runner's shim has exited, after the cluster acknowledged that the runner has ended.
     ShimExited(RunnerKey),
     /// The directory of an ended runner was removed.
     DirectoryRemoved(RunnerKey),
@@ -93,15 +101,16 @@ pub(crate) enum Input {
 #[derive(Debug)]
 pub(crate) struct ShellParts {
     pub(crate) core: Core,
-    /// The runner directories whose state is still unknown, or whose shim is unreachable.
+    /// The runners that were found on disk at startup, but whose state is still unknown or whose shim is unreachable.
     pub(crate) unresolved: Vec<RunnerKey>,
     pub(crate) ledger: Ledger,
     /// Starts shims.
     pub(crate) launcher: Launcher,
     /// The connections to the running shims.
     pub(crate) registry: Arc<Registry>,
+    /// The coding-agent sessions that run in this host's runners.
     pub(crate) sessions: Arc<Sessions>,
-    /// Requests a failover to another node.
+    /// The channel on which the shell asks for the link to be moved to another node.
     pub(crate) failover_requests: mpsc::Sender<FailoverRequest>,
 }
 
@@ -111,7 +120,7 @@ pub(crate) enum Ending {
     /// The agent was told to exit; its runners keep running.
     RunnersKept,
     /// The agent stopped all of its runners.
-    Finished(HaltCause),
+    RunnersStopped(HaltCause),
 }
 
 /// The link as the shell sees it.
@@ -128,17 +137,18 @@ pub(crate) struct Shell {
     /// See [`ShellParts::unresolved`]. It is emptied when the shell starts to run.
     unresolved: Vec<RunnerKey>,
     /// The effects that the core has returned and that are yet to be executed.
-    out: Vec<Effect>,
+    pending_effects: Vec<Effect>,
     /// `None` while a batch runs on the blocking thread.
     ledger: Option<Ledger>,
     /// The batch of writes that is running. It hands the ledger back when it ends.
     batch: Option<JoinHandle<(Ledger, BatchResult)>>,
     /// The writes for the next batch.
-    ops: Vec<Op>,
+    pending_writes: Vec<Op>,
     /// Failed writes, which are retried at the next disk check.
     retries: Vec<Op>,
-    /// Requests for a hello. They wait until the next connection number, which the hello carries, is on disk.
-    hellos: Vec<oneshot::Sender<v1::Hello>>,
+    /// The reply channels of requests for a hello. Each hello carries a new *connection number*, which must never repeat, even
+    /// after a restart. So the replies wait until that number is on disk.
+    pending_hellos: Vec<oneshot::Sender<v1::Hello>>,
     /// What the tasks of all runners share.
     context: Arc<runner::Context>,
     failover_requests: mpsc::Sender<FailoverRequest>,
@@ -147,12 +157,13 @@ pub(crate) struct Shell {
     disk_full: bool,
     /// When the next spare runner directory is created.
     refill_at: Option<Instant>,
-    /// Set when a halt has stopped every runner, so that the shell must end.
-    finish: Option<HaltCause>,
-    /// Notices that this host is a virtual machine that was paused.
+    /// Set when a halt ([`Input::Halt`]) has stopped every runner. The shell then ends.
+    exit_cause: Option<HaltCause>,
+    /// If this host is a virtual machine, detects from a jump of the wall clock that it was paused. The cluster might have
+    /// replaced the runners during the pause, so the detector freezes them until a node answers a new lease renewal.
     pause_detector: PauseDetector,
     /// The highest connection number that the cluster has refused as already used.
-    highest_used: u64,
+    highest_refused_connection: u64,
 }
 
 impl Shell {
@@ -164,59 +175,62 @@ impl Shell {
             registry: parts.registry,
             sessions: parts.sessions,
             inputs: sender.clone(),
+            // The deadlines that wait to be sent to shims. A shim kills its runner at the deadline, which the agent keeps
+            // postponing while it has contact with the cluster.
             deadlines: deadlines::Deadlines::default(),
+            // The requests to stop runners whose shim is unreachable.
             stops: runner::PendingStops::default(),
         };
         let shell = Self {
             pause_detector: PauseDetector::new(&context.registry),
-            highest_used: 0,
+            highest_refused_connection: 0,
             core: parts.core,
             unresolved: parts.unresolved,
-            out: Vec::new(),
+            pending_effects: Vec::new(),
             ledger: Some(parts.ledger),
             batch: None,
-            ops: Vec::new(),
+            pending_writes: Vec::new(),
             retries: Vec::new(),
-            hellos: Vec::new(),
+            pending_hellos: Vec::new(),
             context: Arc::new(context),
             failover_requests: parts.failover_requests,
             link: None,
             tasks: JoinSet::new(),
             disk_full: false,
             refill_at: None,
-            finish: None,
+            exit_cause: None,
         };
         (shell, sender, inputs)
     }
 
-    /// Runs until `exit` is cancelled, or until a halt has stopped every runner. The future may be dropped at any point: all that
-    /// matters is on disk.
+    /// Runs until `exit` is cancelled, or until a halt has stopped every runner. It is safe to drop the future at any point,
+    /// because everything that the agent needs after a restart is on disk.
     pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<Input>, exit: CancellationToken) -> Ending {
         let unresolved = std::mem::take(&mut self.unresolved);
-        // Runners outlive the agent, so an earlier agent process may have left some.
-        self.watch_adopted(unresolved);
+        // Runners outlive the agent, so an earlier agent process might have left some.
+        self.watch_existing_runners(unresolved);
         let mut disk_timer = tokio::time::interval(DISK_PERIOD);
         disk_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            let sleep = clock::until(self.core.next_tick_ns()).min(SLEEP_MAX);
+            let sleep = clock::time_until(self.core.next_tick_ns()).min(SLEEP_MAX);
             tokio::select! {
                 Some(input) = inputs.recv() => self.on_inputs(input, &mut inputs),
-                result = batch_result(&mut self.batch) => self.on_batch(result),
+                result = wait_for_batch(&mut self.batch) => self.on_batch(result),
                 alive = wait_for_capacity(self.link.as_ref()), if self.core.has_reports() => {
-                    if alive { self.report() } else { self.lose_link() }
+                    if alive { self.send_reports() } else { self.lose_link() }
                 }
                 () = tokio::time::sleep(sleep) => {
-                    supervisor::on_tick(&mut self.core, clock::boottime_ns(), &mut self.out);
+                    supervisor::on_tick(&mut self.core, clock::boottime_ns(), &mut self.pending_effects);
                 }
                 _ = disk_timer.tick() => {
-                    self.ops.push(Op::CheckDisk);
-                    self.ops.append(&mut self.retries);
+                    self.pending_writes.push(Op::CheckDisk);
+                    self.pending_writes.append(&mut self.retries);
                 }
                 () = sleep_until_some(self.refill_at) => {
                     self.refill_at = None;
-                    self.ops.push(Op::RefillDirPool);
+                    self.pending_writes.push(Op::RefillDirPool);
                 }
-                () = self.pause_detector.clock_set() => {
+                () = self.pause_detector.wait_for_clock_set() => {
                     self.pause_detector.on_clock_set(&self.context.launcher, &self.context.registry);
                 }
                 Some(ended) = self.tasks.join_next() => if let Err(error) = ended {
@@ -224,9 +238,9 @@ impl Shell {
                 },
                 () = exit.cancelled() => return self.flush_writes().await,
             }
-            self.execute();
+            self.execute_effects();
             self.start_batch();
-            if let Some(cause) = self.finish {
+            if let Some(cause) = self.exit_cause {
                 return self.dismiss_shims_and_flush(cause).await;
             }
         }
@@ -245,56 +259,67 @@ impl Shell {
     fn on_input(&mut self, input: Input) {
         let now_ns = clock::boottime_ns();
         match input {
-            Input::Runner(key, event) => supervisor::on_runner(&mut self.core, &key, event, &mut self.out),
+            Input::Runner(key, event) => {
+                supervisor::on_runner(&mut self.core, &key, event, &mut self.pending_effects)
+            }
             Input::Hello(reply) => {
-                self.hellos.push(reply);
-                self.ops.push(Op::NextConnection { above: self.highest_used });
+                self.pending_hellos.push(reply);
+                self.pending_writes.push(Op::NextConnection { above: self.highest_refused_connection });
             }
             Input::CheckWelcome(welcome, reply) => {
-                let _gone = reply.send(self.core.check_welcome(&welcome));
+                let _ignored = reply.send(self.core.check_welcome(&welcome));
             }
             Input::Renewal(host_epoch, reply) => {
-                let renewal = self.core.renewal(now_ns);
-                let _gone = reply.send(renewal.filter(|renewal| renewal.host_epoch == host_epoch));
+                let renewal = self.core.begin_renewal(now_ns);
+                let _ignored = reply.send(renewal.filter(|renewal| renewal.host_epoch == host_epoch));
             }
             Input::LinkUp { serial, welcome, sender } => {
                 self.link = Some(Link { serial, sender });
-                supervisor::on_link(&mut self.core, LinkEvent::Up(welcome), now_ns, &mut self.out);
+                supervisor::on_link(
+                    &mut self.core,
+                    LinkEvent::Up(welcome),
+                    now_ns,
+                    &mut self.pending_effects,
+                );
             }
             Input::Message(serial, message) if self.is_current(serial) => {
                 // A grant is the answer to a lease renewal, and echoes that renewal.
                 if let FromNode::Grant(v1::Grant { renewal: Some(renewal), .. }) = &message {
-                    self.pause_detector.on_grant(
-                        // The boot-clock time at which this agent built the renewal.
+                    self.pause_detector.on_renewal_answered(
+                        // When this agent built the renewal, in nanoseconds since boot.
                         renewal.b0_ns,
                         &self.context.launcher,
                         &self.context.registry,
                     );
                 }
-                supervisor::on_message(&mut self.core, message, now_ns, &mut self.out);
+                supervisor::on_message(&mut self.core, message, now_ns, &mut self.pending_effects);
             }
-            // A refusal can arrive in place of a welcome, so it counts even though its link is not the current one.
+            // A node can answer a hello with a refusal instead of a welcome. That link never becomes the current one, but the
+            // refusal must still be handled.
             Input::Message(_, refused @ FromNode::Refused(_)) => {
                 if let FromNode::Refused(refused) = &refused {
-                    self.highest_used = self.highest_used.max(highest_used_connection(refused));
+                    self.highest_refused_connection =
+                        self.highest_refused_connection.max(highest_used_connection(refused));
                 }
-                supervisor::on_message(&mut self.core, refused, now_ns, &mut self.out);
+                supervisor::on_message(&mut self.core, refused, now_ns, &mut self.pending_effects);
             }
             Input::LinkDown(serial) if self.is_current(serial) => self.lose_link(),
             Input::Message(..) | Input::LinkDown(_) => {}
-            Input::Revoked => supervisor::on_link(&mut self.core, LinkEvent::Revoked, now_ns, &mut self.out),
-            Input::Halt(cause) => {
-                supervisor::on_halt(&mut self.core, cause, cause.reason(), &mut self.out);
+            Input::Revoked => {
+                supervisor::on_link(&mut self.core, LinkEvent::Revoked, now_ns, &mut self.pending_effects)
             }
-            Input::ShimExited(key) => self.ops.push(Op::Acknowledge { key }),
-            Input::DirectoryRemoved(key) => self.core.forget_settled(&key),
+            Input::Halt(cause) => {
+                supervisor::on_halt(&mut self.core, cause, cause.reason(), &mut self.pending_effects);
+            }
+            Input::ShimExited(key) => self.pending_writes.push(Op::RecordAcknowledgedEnd { key }),
+            Input::DirectoryRemoved(key) => self.core.forget_ended_runner(&key),
         }
     }
 
-    /// Sends one frame of reports about the runners' states, if the link still has capacity.
-    fn report(&mut self) {
+    /// Sends one message with reports about the runners' states, if the link still has capacity.
+    fn send_reports(&mut self) {
         let Some(permit) = self.link.as_ref().and_then(|link| link.sender.try_reserve().ok()) else { return };
-        if let Some(observed) = self.core.take_observed() {
+        if let Some(observed) = self.core.take_queued_reports() {
             permit.send(v1::AgentMessage { message: Some(ToNode::Observed(observed)) });
         }
     }
@@ -305,15 +330,15 @@ impl Shell {
 
     fn lose_link(&mut self) {
         self.link = None;
-        supervisor::on_link(&mut self.core, LinkEvent::Down, clock::boottime_ns(), &mut self.out);
+        supervisor::on_link(&mut self.core, LinkEvent::Down, clock::boottime_ns(), &mut self.pending_effects);
     }
 
     fn start_batch(&mut self) {
-        if self.ops.is_empty() {
+        if self.pending_writes.is_empty() {
             return;
         }
         if let Some(mut ledger) = self.ledger.take() {
-            let ops = std::mem::take(&mut self.ops);
+            let ops = std::mem::take(&mut self.pending_writes);
             self.batch = Some(tokio::task::spawn_blocking(move || {
                 let result = ledger.run(ops);
                 (ledger, result)
@@ -327,21 +352,21 @@ impl Shell {
         self.retries.extend(result.retries);
         if let Some(full) = result.disk_full.filter(|full| *full != self.disk_full) {
             self.disk_full = full;
-            supervisor::on_disk(&mut self.core, full, &mut self.out);
+            supervisor::on_disk_status(&mut self.core, full, &mut self.pending_effects);
         }
         for (key, event) in result.events {
-            supervisor::on_runner(&mut self.core, &key, event, &mut self.out);
+            supervisor::on_runner(&mut self.core, &key, event, &mut self.pending_effects);
         }
         match result.connection {
             Some(Ok(connection)) => {
-                for reply in self.hellos.drain(..) {
-                    let _gone = reply.send(self.core.hello(connection));
+                for reply in self.pending_hellos.drain(..) {
+                    let _ignored = reply.send(self.core.hello(connection));
                 }
             }
             Some(Err(error)) => {
                 // Dropping the reply channels makes the link try again later.
-                error!(%error, "the connection counter cannot be made durable; the link waits");
-                self.hellos.clear();
+                error!(%error, "cannot write the connection number to disk; the agent will try to connect again later");
+                self.pending_hellos.clear();
             }
             None => {}
         }
@@ -356,7 +381,7 @@ impl Shell {
             }
         }
         if let Some(mut ledger) = self.ledger.take() {
-            let ops = std::mem::take(&mut self.ops);
+            let ops = std::mem::take(&mut self.pending_writes);
             if let Err(error) = tokio::task::spawn_blocking(move || ledger.run(ops)).await {
                 error!(%error, "the last write failed");
             }
@@ -364,12 +389,12 @@ impl Shell {
         Ending::RunnersKept
     }
 
-    /// Prepares to exit after every runner has ended. Their exit records are on disk, so the shims may exit too, even if the cluster
-    /// has not acknowledged the ends.
+    /// Prepares to exit after every runner has ended. A shim normally stays until the cluster has acknowledged its runner's end.
+    /// Here the shims are told to exit without waiting for that, which is safe because each runner's end is recorded on disk.
     async fn dismiss_shims_and_flush(&mut self, cause: HaltCause) -> Ending {
         let dismissals = self.context.registry.drain().into_iter().map(|(key, client)| async move {
             if let Err(error) = dismiss(client).await {
-                warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");
+                warn!(runner = %key, error = format_error_chain(&error), "the shim of an ended runner did not exit when told to");
             }
         });
         let all_exited = async {
@@ -377,15 +402,17 @@ impl Shell {
             while self.tasks.join_next().await.is_some() {}
         };
         if tokio::time::timeout(DISMISS_TIMEOUT, all_exited).await.is_err() {
-            warn!("not every shim of an ended runner has exited; `stop --runners` finds the rest");
+            warn!(
+                "some shims of ended runners have not exited; run `stratavore-agent stop --runners` to stop them"
+            );
         }
         self.flush_writes().await;
-        Ending::Finished(cause)
+        Ending::RunnersStopped(cause)
     }
 }
 
 /// Waits for the running batch to end. Never returns if there is none.
-async fn batch_result(batch: &mut Option<JoinHandle<(Ledger, BatchResult)>>) -> (Ledger, BatchResult) {
+async fn wait_for_batch(batch: &mut Option<JoinHandle<(Ledger, BatchResult)>>) -> (Ledger, BatchResult) {
     let Some(handle) = batch else { return std::future::pending().await };
     let result = handle.await;
     *batch = None;
@@ -403,7 +430,7 @@ async fn sleep_until_some(time: Option<Instant>) {
     }
 }
 
-/// Waits for capacity for one frame on the link; false when the link has died.
+/// Waits until the link has capacity for one message. Returns false if the link has closed.
 async fn wait_for_capacity(link: Option<&Link>) -> bool {
     match link {
         Some(link) => link.sender.reserve().await.is_ok(),

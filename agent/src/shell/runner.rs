@@ -1,22 +1,27 @@
-//! The tasks that talk to one runner's shim: they start it or reconnect to it, relay its reports to the supervisor, stop it, and let it
-//! exit. A *shim* is the process that owns one runner's terminal and outlives the agent. The [`Registry`] holds the connections to all
-//! reachable shims.
+//! The host agent's tasks that talk to one runner's shim. A *runner* is a command that the cluster runs. Its *shim* is the
+//! process that owns the runner's terminal and outlives the host agent. The tasks start the shim or reconnect to it, relay its
+//! reports to the supervisor, pass stop requests to it, and let it exit. The [`Registry`] holds the connections to all reachable
+//! shims.
 //!
-//! The supervisor is the part of the agent that decides which runners to start and stop. A shim's *lease* is the deadline at which it
-//! kills its runner, together with its policy for lost contact with the cluster.
+//! The *supervisor* is the part of the host agent that decides which runners to start and stop. The *exit record* is the file in
+//! a runner's directory that says how the runner ended.
+//!
+//! A shim's *lease* holds a deadline and a policy. The shim kills its runner at the deadline, and only stores the policy. The
+//! supervisor computes the deadline from the policy, which says what happens without contact with the cluster: the runner either
+//! stops after `hold_ms`, or keeps running (`keep`). A `keep` runner has no deadline once the cluster knows that it is running.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use stratavore_proto::v1;
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use super::Input;
 use super::deadlines::{self, Deadlines};
-use crate::adopt::{Found, inspect};
+use crate::adopt::{DirectoryState, inspect};
 use crate::disk::is_no_space;
 use crate::dismiss::dismiss;
 use crate::epoch::RunnerKey;
@@ -32,11 +37,12 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The time between SIGTERM and SIGKILL, unless the start request specifies it.
 const KILL_GRACE: Duration = Duration::from_secs(3);
 
-/// How long an unresponsive shim has for a stop request before it is killed: killing one that is merely slow on a loaded host loses the
-/// session's final output.
+/// How long to wait for a shim to respond to a stop request before killing the shim. The wait is long because the shim might only
+/// be slow on a loaded host, and killing it loses the runner's final output.
 const STOP_TIMEOUT: Duration = Duration::from_secs(16);
 
-/// The stop requests for runners whose shim is unreachable: the `force` flag, and when the shim was first signalled.
+/// The stop requests for runners whose shim is unreachable: the `force` flag, and when the shim was first signalled. `force` asks
+/// for SIGKILL instead of SIGTERM.
 #[derive(Debug, Default)]
 pub(super) struct PendingStops(Mutex<BTreeMap<RunnerKey, (bool, Option<Instant>)>>);
 
@@ -50,16 +56,17 @@ impl PendingStops {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
     }
 
-    /// `Some(force)` when the unreachable shim of `key` must be signalled now: first as requested, and by force after [`STOP_TIMEOUT`].
-    fn due(&self, key: &RunnerKey) -> Option<bool> {
+    /// Returns `Some(force)` if the unreachable shim of `key` must be signalled now. The first signal uses the `force` flag of
+    /// the request. After [`STOP_TIMEOUT`], `force` is always true.
+    fn signal_due(&self, key: &RunnerKey) -> Option<bool> {
         let mut stops = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (force, since) = stops.get_mut(key)?;
-        match since {
+        let (force, first_signalled_at) = stops.get_mut(key)?;
+        match first_signalled_at {
             None => {
-                *since = Some(Instant::now());
+                *first_signalled_at = Some(Instant::now());
                 Some(*force)
             }
-            Some(since) => (*force || since.elapsed() > STOP_TIMEOUT).then_some(true),
+            Some(at) => (*force || at.elapsed() > STOP_TIMEOUT).then_some(true),
         }
     }
 }
@@ -80,89 +87,96 @@ pub(super) struct Context {
 impl Context {
     pub(super) async fn send_event(&self, key: &RunnerKey, event: RunnerEvent) {
         // The receiver is dropped only when the process ends.
-        let _ended = self.inputs.send(Input::Runner(key.clone(), event)).await;
+        let _ignored = self.inputs.send(Input::Runner(key.clone(), event)).await;
     }
 }
 
-/// Starts the shim and relays its reports. If the directory already has a shim, this connects to it instead, so starting is idempotent.
+/// Starts the shim and relays its reports. If the runner's directory already belongs to a shim, this connects to that shim
+/// instead, so starting is idempotent.
 pub(super) async fn start(
     context: Arc<Context>,
     key: RunnerKey,
-    mut start: v1::RunnerStart,
+    mut request: v1::RunnerStart,
     deadline: Deadline,
 ) {
-    let uid = match Box::pin(context.sessions.prepare_start(&key, &mut start)).await {
+    // This sets up the runner's API keys and, if the runner is isolated, the Unix account whose uid it returns.
+    let uid = match Box::pin(context.sessions.prepare_start(&key, &mut request)).await {
         Ok(uid) => uid,
         Err(error) => {
             return context.send_event(&key, RunnerEvent::StartDeferred { cause: error.to_string() }).await;
         }
     };
-    let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: start.keep, hold_ms: start.hold_ms };
-    let kill_grace = match start.kill_grace_ms {
+    let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: request.keep, hold_ms: request.hold_ms };
+    let kill_grace = match request.kill_grace_ms {
         0 => KILL_GRACE,
         ms => Duration::from_millis(ms),
     };
     let spec = StartSpec {
-        runner: key.runner().to_owned(),
+        runner: key.runner_id().to_owned(),
+        // The epoch identifies this start of the runner.
         epoch: key.epoch().into(),
-        start,
+        start: request,
         kill_grace,
         // The fence is the means by which all of the runner's processes can be killed, such as a cgroup.
         fence: FencePreference::Auto,
         lease,
         uid,
     };
-    let dir = context.registry.dir().runner(&key);
-    let started = Instant::now();
+    let dir = context.registry.data_dir().epoch_dir(&key);
+    let started_at = Instant::now();
     match context.launcher.start(&dir, spec).await {
         Ok(client) => {
-            let ready_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+            let ready_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
             info!(runner = %key, pid = client.observation().pid, ready_us, "started");
             context.registry.insert(key.clone(), client.clone());
             relay_reports(context, key, client).await;
         }
         Err(StartError::Failed(report)) => context.send_event(&key, RunnerEvent::Observed(*report)).await,
-        // The command may be running nevertheless. `readopt` finds that out from the runner's directory.
-        Err(StartError::Exists | StartError::Timeout | StartError::Connect(_)) => readopt(context, key).await,
-        Err(error) => context.send_event(&key, RunnerEvent::StartDeferred { cause: cause_of(&error) }).await,
+        // The command might be running despite the error. `reconnect` finds out by reading the runner's directory.
+        Err(StartError::Exists | StartError::Timeout | StartError::Connect(_)) => {
+            reconnect(context, key).await
+        }
+        Err(error) => {
+            context.send_event(&key, RunnerEvent::StartDeferred { cause: describe_start_error(&error) }).await
+        }
     }
 }
 
-fn cause_of(error: &StartError) -> String {
-    let no_space = match error {
+fn describe_start_error(error: &StartError) -> String {
+    let is_disk_full = match error {
         StartError::Spawn(error) => is_no_space(error),
         // The shim reports its error as text; error 28 is ENOSPC.
         StartError::Shim(text) => text.contains("os error 28"),
         _ => false,
     };
-    if no_space {
-        format!("disk_full: {}", chain(error))
+    if is_disk_full {
+        format!("disk_full: {}", format_error_chain(error))
     } else if let StartError::Spawn(error) = error {
-        diagnosis::system(error)
+        diagnosis::describe_system_error(error)
     } else {
-        chain(error)
+        format_error_chain(error)
     }
 }
 
 /// Relays every report of a shim to the supervisor, until the runner has ended. The shim must be in the registry.
 pub(super) async fn relay_reports(context: Arc<Context>, key: RunnerKey, client: Client) {
     let mut watch = client.watch();
-    let lease = deadlines::shim_lease(client.lease());
+    let lease = deadlines::lease_from_wire(client.lease());
     drop(client);
-    let mut lease_reported = false;
+    let mut has_reported_lease = false;
     loop {
         let report = watch.borrow_and_update().clone();
-        let ended = matches!(report.state(), v1::RunnerState::Terminated | v1::RunnerState::Failed);
-        if ended {
+        let has_ended = matches!(report.state(), v1::RunnerState::Terminated | v1::RunnerState::Failed);
+        if has_ended {
             context.stops.remove(&key);
             store_exit_record(&context, &key, report.clone()).await;
         }
         context.send_event(&key, RunnerEvent::Observed(report)).await;
-        if ended {
+        if has_ended {
             return;
         }
-        if !std::mem::replace(&mut lease_reported, true) {
-            context.send_event(&key, RunnerEvent::LeaseReported(Some(lease))).await;
+        if !std::mem::replace(&mut has_reported_lease, true) {
+            context.send_event(&key, RunnerEvent::DeadlineReported(Some(lease))).await;
         }
         if watch.changed().await.is_err() {
             break;
@@ -170,48 +184,49 @@ pub(super) async fn relay_reports(context: Arc<Context>, key: RunnerKey, client:
     }
     warn!(runner = %key, "the shim no longer answers; reading its directory instead");
     context.registry.remove(&key);
-    Box::pin(readopt(context, key)).await;
+    Box::pin(reconnect(context, key)).await;
 }
 
-/// Makes sure that the exit record is in the data directory; a shim that was started before the directory was moved writes it
-/// elsewhere.
-async fn store_exit_record(context: &Context, key: &RunnerKey, ended: v1::Observation) {
-    let dir = context.registry.dir().runner(key);
-    let stored = tokio::task::spawn_blocking(move || runner::store_exit_record(&dir, &ended)).await;
+/// Makes sure that the exit record and the runner's output log are in the host agent's data directory. If the data directory was
+/// moved after the shim started, the shim has written them elsewhere, and they are copied from there.
+async fn store_exit_record(context: &Context, key: &RunnerKey, final_report: v1::Observation) {
+    let dir = context.registry.data_dir().epoch_dir(key);
+    let stored = tokio::task::spawn_blocking(move || runner::store_exit_record(&dir, &final_report)).await;
     if let Ok(Err(error)) = stored {
         warn!(runner = %key, %error, "the runner's output cannot be copied into the data directory");
     }
 }
 
-/// Reads the runner's directory repeatedly, until its shim is reachable, it has ended, or it turns out never to have started.
-pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
-    let mut warned = false;
+/// Reads the runner's directory repeatedly, until the shim is reachable, the runner has ended, or the runner turns out never to
+/// have started. Reports the outcome to the supervisor. If the shim is reachable, this goes on to relay its reports.
+pub(super) async fn reconnect(context: Arc<Context>, key: RunnerKey) {
+    let mut has_warned = false;
     loop {
-        match inspect(&context.launcher, context.registry.dir(), &key).await {
-            Ok(Found::Unresponsive(report, cause)) => {
-                if !std::mem::replace(&mut warned, true) {
-                    warn!(runner = %key, cause, "the runner keeps running, but its shim does not respond; only `kill` works");
-                    context.send_event(&key, RunnerEvent::Readopted(report)).await;
+        match inspect(&context.launcher, context.registry.data_dir(), &key).await {
+            Ok(DirectoryState::Unresponsive(report, cause)) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    warn!(runner = %key, cause, "the runner keeps running, but its shim does not respond; only `stratavore kill` works");
+                    context.send_event(&key, RunnerEvent::Reconnected(report)).await;
                 }
-                if let Some(force) = context.stops.due(&key)
+                if let Some(force) = context.stops.signal_due(&key)
                     && let Err(error) =
-                        context.launcher.signal_shim(&context.registry.dir().runner(&key), force)
+                        context.launcher.signal_shim(&context.registry.data_dir().epoch_dir(&key), force)
                 {
                     warn!(runner = %key, %error, "the runner cannot be stopped yet");
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            Ok(Found::Live(client, report)) => {
+            Ok(DirectoryState::Live(client, report)) => {
                 context.stops.remove(&key);
                 context.registry.insert(key.clone(), client.clone());
-                context.send_event(&key, RunnerEvent::Readopted(report)).await;
+                context.send_event(&key, RunnerEvent::Reconnected(report)).await;
                 return relay_reports(context, key, client).await;
             }
-            Ok(Found::Ended(report)) => {
+            Ok(DirectoryState::Ended(report)) => {
                 context.stops.remove(&key);
                 return context.send_event(&key, RunnerEvent::Observed(report)).await;
             }
-            Ok(Found::NotStarted) => {
+            Ok(DirectoryState::NotStarted) => {
                 let cause = "the shim left no trace".to_owned();
                 return context.send_event(&key, RunnerEvent::StartDeferred { cause }).await;
             }
@@ -223,39 +238,44 @@ pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
     }
 }
 
-/// Forwards a stop until the shim has accepted it or has exited; [`relay_reports`] reports the end.
+/// Sends a stop request to the shim, and retries until the shim has accepted the request or has exited. [`relay_reports`] then
+/// reports the runner's end.
 pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, reason: String) {
-    let since = Instant::now();
+    let requested_at = Instant::now();
     loop {
-        // Without a connection, `readopt` is polling the directory; it finds the request here and signals the shim.
+        // Without a connection, `reconnect` is polling the runner's directory. It finds the request in `stops` and signals the
+        // shim.
         let Some(client) = context.registry.client(&key) else { return context.stops.insert(&key, force) };
         match client.stop(force, &reason).await {
             Ok(()) | Err(ClientError::Gone) => return,
-            Err(ClientError::Timeout) if since.elapsed() > STOP_TIMEOUT => {
+            Err(ClientError::Timeout) if requested_at.elapsed() > STOP_TIMEOUT => {
                 warn!(runner = %key, "the shim does not answer the stop request and is killed");
-                let dir = context.registry.dir().runner(&key);
-                let kill = true;
-                if context.launcher.signal_shim(&dir, kill).is_ok_and(|was_running| was_running) {
+                let dir = context.registry.data_dir().epoch_dir(&key);
+                let force_kill = true;
+                if context.launcher.signal_shim(&dir, force_kill).is_ok_and(|was_running| was_running) {
                     return;
                 }
             }
             Err(error) => {
-                warn!(runner = %key, error = chain(&error), "the shim did not accept the stop request");
+                warn!(runner = %key, error = format_error_chain(&error), "the shim did not accept the stop request");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }
 }
 
-/// Lets the shim exit after the cluster has acknowledged the runner's end. The runner's directory is marked as acknowledged only after
-/// the shim has exited, because a marked directory is never checked for a shim again.
+/// Lets the shim exit after the cluster has acknowledged the runner's end. Then sends `Input::ShimExited`, which causes the
+/// runner's directory to be marked as acknowledged. The shim must have exited by then, because a marked directory is never
+/// checked for a shim again.
 pub(super) async fn dismiss_shim(context: Arc<Context>, key: RunnerKey) {
     let client = match context.registry.remove(&key) {
         Some(client) => Some(client),
         // There is no connection to the shim, but it may still be running.
-        None => match inspect(&context.launcher, context.registry.dir(), &key).await {
-            Ok(Found::Live(client, _)) => Some(client),
-            Ok(Found::Ended(_) | Found::NotStarted | Found::Unresponsive(..)) => None,
+        None => match inspect(&context.launcher, context.registry.data_dir(), &key).await {
+            Ok(DirectoryState::Live(client, _)) => Some(client),
+            Ok(DirectoryState::Ended(_) | DirectoryState::NotStarted | DirectoryState::Unresponsive(..)) => {
+                None
+            }
             Err(error) => {
                 return warn!(runner = %key, error, "the directory of an ended runner cannot be read");
             }
@@ -264,30 +284,34 @@ pub(super) async fn dismiss_shim(context: Arc<Context>, key: RunnerKey) {
     if let Some(client) = client
         && let Err(error) = dismiss(client).await
     {
-        return warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");
+        return warn!(runner = %key, error = format_error_chain(&error), "an ended runner's shim does not exit");
     }
-    // The receiver is dropped only when the process ends. The next agent then reports the runner's end again.
-    let _ended = context.inputs.send(Input::ShimExited(key)).await;
+    // The receiver is dropped only when the process ends. The directory then stays unmarked, so the host agent reports the
+    // runner's end again after its restart.
+    let _ignored = context.inputs.send(Input::ShimExited(key)).await;
 }
 
-/// Reads the exit record of a runner that the cluster asks about. If there is no directory, or an unused one, the runner ran before the
-/// data directory was restored: its remaining processes are killed and an exit record is written.
+/// Reads the exit record of a runner again, because the cluster asks about a runner whose end it has already acknowledged.
+///
+/// If the runner's directory is missing, or no shim has run in it, the host agent has lost its record of the runner, for example
+/// because the data directory was restored from an older backup. In that case the runner's remaining processes are killed and an
+/// exit record is written.
 pub(super) async fn reread_exit(context: Arc<Context>, key: RunnerKey) {
-    let dir = context.registry.dir().runner(&key);
+    let dir = context.registry.data_dir().epoch_dir(&key);
     let found = if dir.exists() {
-        inspect(&context.launcher, context.registry.dir(), &key).await
+        inspect(&context.launcher, context.registry.data_dir(), &key).await
     } else {
-        Ok(Found::NotStarted)
+        Ok(DirectoryState::NotStarted)
     };
     match found {
-        Ok(Found::Ended(report)) => context.send_event(&key, RunnerEvent::ExitReread(report)).await,
-        Ok(Found::NotStarted) => match context.launcher.record_unknown_end(&dir, &key).await {
+        Ok(DirectoryState::Ended(report)) => context.send_event(&key, RunnerEvent::ExitReread(report)).await,
+        Ok(DirectoryState::NotStarted) => match context.launcher.record_unknown_end(&dir, &key).await {
             Ok(report) => context.send_event(&key, RunnerEvent::ExitReread(report)).await,
             Err(error) => warn!(runner = %key, %error, "the end of a lost runner cannot be recorded"),
         },
-        Ok(Found::Live(..) | Found::Unresponsive(..)) => {
-            warn!(runner = %key, "an acknowledged end has no record")
+        Ok(DirectoryState::Live(..) | DirectoryState::Unresponsive(..)) => {
+            warn!(runner = %key, "the runner's end was acknowledged, but it has no exit record")
         }
-        Err(error) => warn!(runner = %key, error, "the record of an acknowledged end cannot be read"),
+        Err(error) => warn!(runner = %key, error, "the exit record of an ended runner cannot be read"),
     }
 }

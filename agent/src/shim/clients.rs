@@ -1,8 +1,10 @@
-//! Manages the connections to a shim's socket: accepts them, sends each as much as it has capacity for, and drops closed ones. This
-//! file is part of the *shim*, the process that owns one runner's terminal and outlives the agent.
+//! Manages the connections to a shim's socket: accepts them, sends the runner's output to them, and drops the closed ones. A
+//! *runner* is a command that the cluster runs. Its *shim* is the process that owns the runner's terminal, and keeps running
+//! when the host agent (the daemon on each host) restarts.
 //!
-//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that may type. A *watcher* is a
-//! connection that has subscribed to the runner's status. A *snapshot* redraws a viewer's whole screen.
+//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that is allowed to
+//! type. A *watcher* is a client that has subscribed to the runner's status. A *snapshot* redraws a viewer's whole screen.
+//! `self.log` stores the runner's output on disk.
 
 use super::listeners::Listeners;
 use super::serve::{IDLE_CLEANUP_MS, Shim};
@@ -10,7 +12,8 @@ use super::viewer::{Client, ViewerNeed};
 use super::wire::{self, kind};
 use crate::clock::boottime_ms;
 
-/// The most concurrent connections. Each viewer may queue 256 KiB of output, which makes 64 MiB for all of them.
+/// The maximum number of concurrent connections. Up to 256 KiB of output is queued for each viewer, so this limits those queues
+/// to 64 MiB in total.
 const CLIENTS_MAX: usize = 256;
 
 impl Shim {
@@ -23,43 +26,47 @@ impl Shim {
         if readable {
             client.receive();
             while let Some((kind, body)) = self.clients[index].next_frame() {
-                self.request(index, kind, &body);
+                self.handle_request(index, kind, &body);
             }
         }
     }
 
-    /// Accepts all waiting connections. Those of other Unix users than ours and root, and those over the limit, are closed at once.
-    pub(super) fn accept(&mut self, listener: &Listeners) {
-        while let Ok((stream, _)) = listener.accept() {
-            if !super::is_allowed(&stream)
+    /// Accepts all waiting connections. A connection is closed at once if it would exceed [`CLIENTS_MAX`], or if its Unix user
+    /// is neither the shim's own user nor root.
+    pub(super) fn accept(&mut self, listeners: &Listeners) {
+        while let Ok((stream, _)) = listeners.accept() {
+            if !super::is_peer_allowed(&stream)
                 || self.clients.len() >= CLIENTS_MAX
                 || stream.set_nonblocking(true).is_err()
             {
                 continue;
             }
-            self.clients.push(Client::new(self.next_client, stream));
-            self.next_client += 1;
+            self.clients.push(Client::new(self.next_client_id, stream));
+            self.next_client_id += 1;
         }
     }
 
-    /// Queues as much as each viewer has capacity for, and sends what is queued.
+    /// Fills each viewer's queue with as much output as fits, and sends what is queued.
     pub(super) fn serve_viewers(&mut self) {
-        let (log_end, has_screen) = (self.log.end(), self.screen.is_some());
+        let (log_end, has_screen) = (self.log.end_offset(), self.screen.is_some());
         for index in 0..self.clients.len() {
+            // Tell the viewer how many bytes of its input have been accepted.
             self.send_input_count(index);
             self.clients[index].flush();
             loop {
-                // `refill` queues output from the log, and returns what else the viewer needs.
-                match self.clients[index].refill(log_end, has_screen) {
+                // `refill_from_log` queues output from the log, and returns what else the viewer needs.
+                match self.clients[index].refill_from_log(log_end, has_screen) {
                     ViewerNeed::Snapshot => {
                         let frame = self.snapshot_frame(index);
-                        self.clients[index].snapshot(frame);
+                        self.clients[index].push_snapshot(frame);
+                        // Tell the viewer who the driver is.
                         let frame = self.driver_frame(index);
                         self.clients[index].push(frame);
                     }
-                    ViewerNeed::Exit if self.finished => {
+                    ViewerNeed::Exit if self.has_runner_ended => {
+                        // `record()` is the runner's status, which now says how the runner ended.
                         let frame = wire::frame(kind::EXIT, self.state.record());
-                        self.clients[index].exit(frame);
+                        self.clients[index].push_exit(frame);
                     }
                     ViewerNeed::Exit | ViewerNeed::Nothing => break,
                 }
@@ -68,12 +75,13 @@ impl Shim {
         }
     }
 
-    /// Builds a snapshot for the viewer at `index`. A runner without a terminal has no screen, and gets an empty `DONE` frame instead.
+    /// Builds a snapshot for the viewer at `index`. A runner that uses pipes instead of a terminal has no screen to draw, so
+    /// the result is then an empty `DONE` frame.
     fn snapshot_frame(&mut self, index: usize) -> Vec<u8> {
-        let offset = self.log.end();
+        let offset = self.log.end_offset();
         let Some(screen) = &self.screen else { return wire::raw_frame(kind::DONE, &[]) };
         let data = screen.snapshot().into();
-        let size = Some(wire::size(screen.size()));
+        let size = Some(wire::size_to_proto(screen.size()));
         let wants_scrollback = std::mem::take(&mut self.clients[index].wants_scrollback);
         let scrollback = if wants_scrollback { screen.scrollback() } else { Vec::new() }.into();
         wire::frame(kind::SNAPSHOT, &stratavore_proto::v1::AttachSnapshot { data, offset, size, scrollback })
@@ -81,10 +89,10 @@ impl Shim {
 
     /// Sends the current status to every watcher.
     pub(super) fn notify_watchers(&mut self) {
-        let viewers = self.clients.iter().filter(|client| client.viewer.is_some()).count();
-        self.state.refresh(self.log.end(), viewers);
+        let viewer_count = self.clients.iter().filter(|client| client.viewer.is_some()).count();
+        self.state.update_counters(self.log.end_offset(), viewer_count);
         let frame = wire::frame(kind::STATUS, self.state.record());
-        for client in self.clients.iter_mut().filter(|client| client.watching) {
+        for client in self.clients.iter_mut().filter(|client| client.is_subscribed) {
             client.push(frame.clone());
         }
     }
@@ -92,14 +100,14 @@ impl Shim {
     pub(super) fn drop_closed_clients(&mut self) {
         let viewers_before = self.clients.iter().filter(|client| client.viewer.is_some()).count();
         let driver = self.driver;
-        self.clients.retain(|client| !client.dead);
+        self.clients.retain(|client| !client.is_closed);
         if self.clients.iter().filter(|client| client.viewer.is_some()).count() == viewers_before {
             return;
         }
         if driver.is_some_and(|id| self.clients.iter().all(|client| client.id != id)) {
             self.set_driver(None);
         }
-        // Schedule the release of memory that is no longer needed.
+        // A viewer has left, so the shim might now be idle. Schedule the release of the memory pages that hold the shim's code.
         self.idle_cleanup_at = Some(boottime_ms() + IDLE_CLEANUP_MS);
         self.notify_watchers();
         self.serve_viewers();

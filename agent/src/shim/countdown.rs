@@ -1,12 +1,16 @@
-//! The logic of a runner's deadline, without clock or timer (rules P5, P10, P11 in docs/protocol.md). A runner must be dead by its
-//! deadline unless the agent sends a later one, because the cluster may then start it elsewhere.
+//! The logic of a runner's deadline (rules P5, P10, P11 in docs/protocol.md). This module reads no clock and sets no timer; the
+//! caller does both.
+//!
+//! A *runner* is a command that this host runs for the cluster. It must be dead by its deadline, because after that the cluster
+//! might start it on another host. The host agent (the host's daemon) keeps postponing the deadline while it is in contact with
+//! the cluster.
 //!
 //! The runner's *shim*, the process that owns its terminal, asks this module which deadlines to accept, when to begin the *stop
 //! sequence* (SIGINT, then SIGTERM), and when to send SIGKILL.
 
 use super::wire;
 
-/// KILL is sent this long before the deadline, so that the killed processes are reaped and recorded in time.
+/// SIGKILL is sent this long before the deadline. This leaves time to reap the killed processes and to record their exit.
 const KILL_AHEAD_MS: u64 = 1000;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -14,15 +18,15 @@ const NS_PER_MS: u64 = 1_000_000;
 /// The deadline of one runner, as its shim counts down to it.
 #[derive(Debug, Clone, Copy)]
 pub struct Countdown {
-    /// Holds the deadline, in ns of CLOCK_BOOTTIME. A deadline of 0 means never.
+    /// The host agent's message that contains the deadline, in ns of CLOCK_BOOTTIME. The value 0 means that there is no deadline.
     lease: wire::Lease,
     /// The time between the start of the stop sequence and the deadline.
     grace_ms: u64,
     /// Whether all of the runner's processes have exited, so that nothing is left to kill.
     disarmed: bool,
-    /// Whether [`Self::due`] has told the shim to begin stopping the runner.
+    /// Whether [`Self::take_due_step`] has told the shim to begin stopping the runner.
     stop_begun: bool,
-    /// Whether [`Self::due`] has told the shim to send SIGKILL.
+    /// Whether [`Self::take_due_step`] has told the shim to send SIGKILL.
     kill_ordered: bool,
 }
 
@@ -33,75 +37,80 @@ impl Countdown {
         Self { lease, grace_ms, disarmed: false, stop_begun: false, kill_ordered: false }
     }
 
-    /// The current lease, with its deadline.
+    /// Returns the message that contains the current deadline.
     #[must_use]
     pub const fn lease(&self) -> wire::Lease {
         self.lease
     }
 
-    /// Accepts a later deadline, and an earlier one only if `to.lower` is set (rule P13). Returns true if the deadline changed; the caller must
-    /// then set the kernel's timer to [`Self::timer_ns`].
-    pub fn set(&mut self, to: wire::SetLease) -> bool {
-        let earlier = is_earlier(to.deadline_ns, self.lease.deadline_ns);
-        if self.disarmed || (earlier && !to.lower) || to.deadline_ns == self.lease.deadline_ns {
+    /// Changes the deadline as requested. An earlier deadline is accepted only if the host agent explicitly allows that with
+    /// `request.lower` (rule P13). Returns true if the deadline changed; the caller must then set the kernel timer to
+    /// [`Self::kernel_timer_ns`].
+    pub fn set_deadline(&mut self, request: wire::SetLease) -> bool {
+        let moves_earlier = is_earlier(request.deadline_ns, self.lease.deadline_ns);
+        if self.disarmed || (moves_earlier && !request.lower) || request.deadline_ns == self.lease.deadline_ns
+        {
             return false;
         }
-        self.lease.deadline_ns = to.deadline_ns;
+        self.lease.deadline_ns = request.deadline_ns;
         true
     }
 
-    /// When a kernel timer kills the shim itself, in ns of CLOCK_BOOTTIME (rule P11). `None` if there is no deadline.
+    /// The time for the kernel timer that kills the shim itself if the runner is still alive at the deadline (rule P11), in ns of
+    /// CLOCK_BOOTTIME. `None` if there is no deadline.
     #[must_use]
-    pub const fn timer_ns(&self) -> Option<u64> {
+    pub const fn kernel_timer_ns(&self) -> Option<u64> {
         if self.lease.deadline_ns == 0 || self.disarmed { None } else { Some(self.lease.deadline_ns) }
     }
 
     /// Whether the time for SIGKILL has come.
     #[must_use]
-    pub fn is_over(&self, now_ns: u64) -> bool {
-        self.kill_ms().is_some_and(|kill_ms| now_ns / NS_PER_MS >= kill_ms)
+    pub fn is_kill_due(&self, now_ns: u64) -> bool {
+        self.kill_at_ms().is_some_and(|kill_at_ms| now_ns / NS_PER_MS >= kill_at_ms)
     }
 
-    /// Cancels the deadline, because all of the runner's processes have exited. The shim keeps running to report the end.
+    /// Cancels the deadline, because all of the runner's processes have exited. The shim keeps running to report how the runner
+    /// ended.
     pub const fn disarm(&mut self) {
         self.disarmed = true;
     }
 
     /// When SIGKILL must be sent, in ms of CLOCK_BOOTTIME.
-    fn kill_ms(&self) -> Option<u64> {
-        self.timer_ns().map(|deadline_ns| (deadline_ns / NS_PER_MS).saturating_sub(KILL_AHEAD_MS))
+    fn kill_at_ms(&self) -> Option<u64> {
+        self.kernel_timer_ns().map(|deadline_ns| (deadline_ns / NS_PER_MS).saturating_sub(KILL_AHEAD_MS))
     }
 
-    /// When the stop sequence begins: one grace period before the deadline, and no later than the KILL.
-    fn begin_ms(&self) -> Option<u64> {
-        let begin = (self.lease.deadline_ns / NS_PER_MS).saturating_sub(self.grace_ms);
-        self.kill_ms().map(|kill_ms| kill_ms.min(begin))
+    /// When the stop sequence begins: one grace period before the deadline, and no later than SIGKILL.
+    fn stop_at_ms(&self) -> Option<u64> {
+        let grace_start_ms = (self.lease.deadline_ns / NS_PER_MS).saturating_sub(self.grace_ms);
+        self.kill_at_ms().map(|kill_at_ms| kill_at_ms.min(grace_start_ms))
     }
 
-    /// When [`Self::due`] must next be called, in ms of CLOCK_BOOTTIME.
+    /// When [`Self::take_due_step`] must next be called, in ms of CLOCK_BOOTTIME.
     #[must_use]
-    pub fn wake_ms(&self) -> Option<u64> {
+    pub fn next_step_at_ms(&self) -> Option<u64> {
         match (self.stop_begun, self.kill_ordered) {
-            (false, _) => self.begin_ms(),
-            (true, false) => self.kill_ms(),
+            (false, _) => self.stop_at_ms(),
+            (true, false) => self.kill_at_ms(),
             (true, true) => None,
         }
     }
 
-    /// Returns `Some(false)` when the stop sequence must begin, and `Some(true)` when SIGKILL must be sent; each at most once.
-    pub fn due(&mut self, now_ns: u64) -> Option<bool> {
-        if now_ns / NS_PER_MS < self.begin_ms()? {
+    /// Returns `Some(false)` when the stop sequence must begin, and `Some(true)` when SIGKILL must be sent. Each of these is
+    /// returned at most once.
+    pub fn take_due_step(&mut self, now_ns: u64) -> Option<bool> {
+        if now_ns / NS_PER_MS < self.stop_at_ms()? {
             return None;
         }
-        let must_kill = self.is_over(now_ns);
-        let changed = !self.stop_begun || (must_kill && !self.kill_ordered);
+        let must_kill = self.is_kill_due(now_ns);
+        let is_new_step = !self.stop_begun || (must_kill && !self.kill_ordered);
         self.stop_begun = true;
         self.kill_ordered |= must_kill;
-        changed.then_some(must_kill)
+        is_new_step.then_some(must_kill)
     }
 }
 
-/// Whether the deadline `new` is earlier than `current`, where 0 means never.
+/// Whether the deadline `new` is earlier than `current`, where 0 means no deadline.
 const fn is_earlier(new: u64, current: u64) -> bool {
     new != 0 && (current == 0 || new < current)
 }
@@ -119,30 +128,51 @@ mod tests {
     #[test]
     fn p13_a_deadline_moves_earlier_only_with_the_lower_flag() {
         let mut countdown = countdown_to(HOUR_NS);
-        let mut set = |deadline_ns, lower| {
-            countdown.set(wire::SetLease { deadline_ns, lower });
+        let mut deadline_after_request = |deadline_ns, lower| {
+            countdown.set_deadline(wire::SetLease { deadline_ns, lower });
             countdown.lease().deadline_ns
         };
-        assert_eq!(set(HOUR_NS - 1, false), HOUR_NS);
-        assert_eq!(set(HOUR_NS + 1, false), HOUR_NS + 1);
-        assert_eq!(set(HOUR_NS - 1, true), HOUR_NS - 1);
-        assert_eq!(set(0, false), 0, "none is later than any");
-        assert_eq!(set(HOUR_NS, false), 0);
-        assert_eq!(set(HOUR_NS, true), HOUR_NS);
+        assert_eq!(deadline_after_request(HOUR_NS - 1, false), HOUR_NS);
+        assert_eq!(deadline_after_request(HOUR_NS + 1, false), HOUR_NS + 1);
+        assert_eq!(deadline_after_request(HOUR_NS - 1, true), HOUR_NS - 1);
+        assert_eq!(
+            deadline_after_request(0, false),
+            0,
+            "removing the deadline (0) counts as moving it later"
+        );
+        assert_eq!(deadline_after_request(HOUR_NS, false), 0);
+        assert_eq!(deadline_after_request(HOUR_NS, true), HOUR_NS);
     }
 
     #[test]
-    fn p11_the_stop_begins_one_grace_period_before_the_deadline_and_kills_one_second_before() {
+    fn p11_stopping_begins_one_grace_period_before_the_deadline_and_sigkill_is_due_one_second_before_it() {
         let mut countdown = countdown_to(HOUR_NS);
         let hour_ms = HOUR_NS / NS_PER_MS;
-        assert_eq!((countdown.begin_ms(), countdown.kill_ms()), (Some(hour_ms - 3000), Some(hour_ms - 1000)));
-        let at = |before_ms: u64| (hour_ms - before_ms) * NS_PER_MS;
-        assert_eq!(countdown.due(at(3001)), None);
-        assert!(!countdown.is_over(at(1001)));
-        assert_eq!((countdown.due(at(3000)), countdown.due(at(2000))), (Some(false), None), "begun once");
-        assert_eq!((countdown.due(at(1000)), countdown.due(at(900))), (Some(true), None));
-        assert!(countdown.is_over(at(900)));
+        assert_eq!(
+            (countdown.stop_at_ms(), countdown.kill_at_ms()),
+            (Some(hour_ms - 3000), Some(hour_ms - 1000))
+        );
+        let before_deadline = |ms: u64| (hour_ms - ms) * NS_PER_MS;
+        assert_eq!(countdown.take_due_step(before_deadline(3001)), None);
+        assert!(!countdown.is_kill_due(before_deadline(1001)));
+        assert_eq!(
+            (countdown.take_due_step(before_deadline(3000)), countdown.take_due_step(before_deadline(2000))),
+            (Some(false), None),
+            "the stop sequence begins only once"
+        );
+        assert_eq!(
+            (countdown.take_due_step(before_deadline(1000)), countdown.take_due_step(before_deadline(900))),
+            (Some(true), None)
+        );
+        assert!(countdown.is_kill_due(before_deadline(900)));
         countdown.disarm();
-        assert_eq!((countdown.due(at(1)), countdown.wake_ms(), countdown.timer_ns()), (None, None, None));
+        assert_eq!(
+            (
+                countdown.take_due_step(before_deadline(1)),
+                countdown.next_step_at_ms(),
+                countdown.kernel_timer_ns()
+            ),
+            (None, None, None)
+        );
     }
 }

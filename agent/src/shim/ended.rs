@@ -1,12 +1,13 @@
 //! Describes how a process exited: its `wait` status and resource usage.
 //!
-//! If a runner has a PID namespace, the agent's own *init* process is pid 1 there, and the runner's command is its child. The init sends
-//! this description over a pipe to the *shim*, the process that supervises the runner.
+//! A *runner* is one command that the cluster runs on a host, and a *shim* is the process that supervises it. If the runner has a
+//! PID namespace, pid 1 in that namespace is a small *init* process that Stratavore provides, and the command is the init's
+//! child. The shim then cannot wait for the command itself, so the init sends it a [`ProcessExit`] over a pipe.
 
 use rustix::process::Pid;
 
-/// The length of an init's report: four `u64` values, the fields of [`ProcessExit`] in order.
-const INIT_REPORT_BYTES: usize = 32;
+/// The length of an encoded [`ProcessExit`]: its four fields in order, each as a `u64`.
+const ENCODED_BYTES: usize = 32;
 
 /// How a process ended, and which resources it used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,23 +26,25 @@ pub struct ProcessExit {
 pub(super) enum WaitResult {
     Ended(Pid, ProcessExit),
     /// There are children, but none has exited.
-    Nothing,
-    /// No child is left. For a subreaper, which inherits its orphaned descendants, this means that all descendants are gone.
+    NoneExited,
+    /// No child is left. If the waiting process is a subreaper (a process that inherits its orphaned descendants), this means
+    /// that all its descendants are gone.
     NoChildren,
 }
 
 impl ProcessExit {
-    /// Exit code, unless a signal ended it.
+    /// The exit code, or `None` if a signal ended the process.
     pub const fn code(&self) -> Option<i32> {
         if libc::WIFEXITED(self.status) { Some(libc::WEXITSTATUS(self.status)) } else { None }
     }
 
-    /// The signal that ended it.
+    /// The signal that ended the process, if any.
     pub const fn signal(&self) -> Option<i32> {
         if libc::WIFSIGNALED(self.status) { Some(libc::WTERMSIG(self.status)) } else { None }
     }
 
-    /// Whether SIGKILL ended the process, or it exited with 137, as a shell does whose child was killed.
+    /// Whether the process was ended by SIGKILL or exited with code 137. A shell exits with that code when SIGKILL has ended its
+    /// child.
     pub fn was_killed(&self) -> bool {
         self.signal() == Some(libc::SIGKILL) || self.code() == Some(128 + libc::SIGKILL)
     }
@@ -51,10 +54,11 @@ impl ProcessExit {
         libc::WIFSIGNALED(self.status) && libc::WCOREDUMP(self.status)
     }
 
-    /// Decodes an init's report.
-    pub fn from_report(bytes: &[u8]) -> Option<Self> {
-        let field =
-            |at: usize| bytes.get(at * 8..at * 8 + 8)?.first_chunk::<8>().map(|raw| u64::from_le_bytes(*raw));
+    /// Decodes the bytes that an init has sent.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let field = |index: usize| {
+            bytes.get(index * 8..index * 8 + 8)?.first_chunk::<8>().map(|raw| u64::from_le_bytes(*raw))
+        };
         Some(Self {
             status: i32::try_from(field(0)?).ok()?,
             user_us: field(1)?,
@@ -63,13 +67,14 @@ impl ProcessExit {
         })
     }
 
-    /// Encodes the report that an init sends.
-    pub fn report(&self) -> [u8; INIT_REPORT_BYTES] {
-        let mut out = [0; INIT_REPORT_BYTES];
+    /// Encodes this value for an init to send.
+    pub fn encode(&self) -> [u8; ENCODED_BYTES] {
+        let mut out = [0; ENCODED_BYTES];
         let status = u64::try_from(self.status).unwrap_or(0);
-        for (at, value) in [status, self.user_us, self.system_us, self.max_rss_bytes].into_iter().enumerate()
+        for (index, value) in
+            [status, self.user_us, self.system_us, self.max_rss_bytes].into_iter().enumerate()
         {
-            out[at * 8..at * 8 + 8].copy_from_slice(&value.to_le_bytes());
+            out[index * 8..index * 8 + 8].copy_from_slice(&value.to_le_bytes());
         }
         out
     }

@@ -1,7 +1,8 @@
-//! The report that a forked child sends to its parent over a pipe when it fails to execute a runner's command.
+//! The report that a forked child sends to its parent over a pipe when it fails to start a runner. A *runner* is a command that
+//! this host runs for the cluster.
 
 /// The length of a report: the step and the errno, four bytes each.
-const FAILURE_BYTES: usize = 8;
+const REPORT_BYTES: usize = 8;
 
 /// The step at which a command failed to start, as sent over the report pipe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,9 +20,9 @@ pub(super) enum StartStep {
 }
 
 impl StartStep {
-    /// Encodes the report.
-    pub(super) fn report(self, errno: i32) -> [u8; FAILURE_BYTES] {
-        let mut bytes = [0; FAILURE_BYTES];
+    /// Encodes the report that this step has failed with `errno`.
+    pub(super) fn encode_report(self, errno: i32) -> [u8; REPORT_BYTES] {
+        let mut bytes = [0; REPORT_BYTES];
         bytes[..4].copy_from_slice(&self.number().to_le_bytes());
         bytes[4..].copy_from_slice(&errno.to_le_bytes());
         bytes
@@ -37,6 +38,7 @@ impl StartStep {
         }
     }
 
+    /// The inverse of [`Self::number`]. An unknown number is treated like 2, the number of `Terminal`.
     const fn from_number(number: i32) -> Self {
         match number {
             1 => Self::Namespace,
@@ -48,8 +50,8 @@ impl StartStep {
     }
 }
 
-/// Reads a failure report: step and errno.
-pub(super) fn read(bytes: &[u8]) -> Option<(StartStep, i32)> {
+/// Decodes a report into the failed step and the errno. Returns `None` if `bytes` is too short to be a report.
+pub(super) fn decode_report(bytes: &[u8]) -> Option<(StartStep, i32)> {
     let (step, rest) = bytes.split_first_chunk::<4>()?;
     let errno = rest.first_chunk::<4>()?;
     Some((StartStep::from_number(i32::from_le_bytes(*step)), i32::from_le_bytes(*errno)))
@@ -68,8 +70,8 @@ mod tests {
             StartStep::Program,
             StartStep::Account,
         ] {
-            assert_eq!(read(&step.report(13)), Some((step, 13)));
+            assert_eq!(decode_report(&step.encode_report(13)), Some((step, 13)));
         }
-        assert_eq!(read(b""), None, "a successful exec says nothing");
+        assert_eq!(decode_report(b""), None, "no report is sent after a successful exec");
     }
 }

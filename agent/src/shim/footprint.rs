@@ -1,16 +1,18 @@
-//! Reduces the memory use of a *shim*, the process that owns one runner's terminal, once it is idle. A host may run thousands of them.
+//! Reduces the memory use of an idle *shim*. A shim is the process that owns the terminal of one command that the cluster runs. A
+//! host can have thousands of shims.
 
 use super::fork::release_pages;
 
-/// Releases the code pages that are mapped now, most of them from startup. They are file-backed, and each is faulted back in, in about a
-/// microsecond, when it is needed.
+/// Releases this process's code pages from memory. Most of them were needed only during startup. They are backed by files, so a
+/// page that is needed again is faulted back in, which takes about a microsecond.
 pub(super) fn release_code_pages() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
+    // Select the executable mappings that have a file path.
     for line in maps.lines().filter(|line| line.contains(" r-xp ") && line.contains('/')) {
         let range = line.split_once(' ').and_then(|(range, _)| range.split_once('-'));
-        let Some((from, to)) = range else { continue };
-        let number = |text| usize::from_str_radix(text, 16).unwrap_or(0);
-        let (from, to) = (number(from), number(to));
-        release_pages(from, to.saturating_sub(from));
+        let Some((start, end)) = range else { continue };
+        let parse_hex = |text| usize::from_str_radix(text, 16).unwrap_or(0);
+        let (start, end) = (parse_hex(start), parse_hex(end));
+        release_pages(start, end.saturating_sub(start));
     }
 }

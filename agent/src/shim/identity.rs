@@ -1,5 +1,8 @@
-//! `shim.json`, the file in a runner's directory that identifies its processes. The *shim* is the process that owns the runner's terminal
-//! and outlives the agent. It writes the file before the runner's command execs, so an agent can always find a running command.
+//! `shim.json`, the file in a runner's directory that identifies the runner's processes.
+//!
+//! A *runner* is a command that the cluster runs on this host. Its *shim* is the process that owns its terminal, and keeps
+//! running when the *agent*, the cluster's daemon on this host, exits. The shim writes the file before the command is executed,
+//! so the agent can always find a running command.
 
 use std::ffi::CStr;
 use std::fs::{File, OpenOptions};
@@ -13,36 +16,39 @@ use serde::{Deserialize, Serialize};
 
 use crate::epoch::{Epoch, RunnerKey};
 
-/// The space that is allocated for the file. Its content is usually a tenth of this.
-const BLOCK_BYTES: u64 = 4096;
+/// The disk space that [`preallocate_file`] allocates for the file. The content usually needs a tenth of it.
+const RESERVED_BYTES: u64 = 4096;
 
 /// Name of the file that a running shim holds locked.
-pub const LOCK: &str = "shim.lock";
+pub const LOCK_FILE_NAME: &str = "shim.lock";
 
-/// A shim's process name (`comm`), which is the same in every release.
+/// A shim's process name (`comm`). The agent finds running shims by this name, including those that an older release started. So
+/// the spelling, `shm` for "shim", must stay the same in every release.
 pub const PROCESS_NAME: &CStr = c"stratavore-shm";
 
 /// A shim's `argv[0]`. It differs from the agent's name, so that killing the agent by name leaves every runner running.
 pub const COMMAND_NAME: &str = "stratavore-shim";
 
-/// The file that a running shim holds locked; the kernel releases it however the shim dies.
+/// The path of the lock file. The kernel releases the lock when the shim dies, whatever the cause.
 #[must_use]
 pub fn lock_path(dir: &Path) -> PathBuf {
-    dir.join(LOCK)
+    dir.join(LOCK_FILE_NAME)
 }
 
 fn path(dir: &Path) -> PathBuf {
     dir.join("shim.json")
 }
 
-/// The content of `shim.json`. `incarnation` and `index` are the runner's *epoch*, which identifies this start of it.
+/// The content of `shim.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The newest version of the protocol between agent and shim that this shim speaks.
     pub protocol: u32,
     /// The runner's id.
     pub runner: String,
+    /// A number that rises whenever the cluster is restored or recovered.
     pub incarnation: u64,
+    /// An index in the Raft log. Together with `incarnation` it forms the *epoch*, which identifies this start of the runner.
     pub index: u64,
     /// The shim's process id.
     pub pid: i32,
@@ -57,21 +63,22 @@ pub struct Identity {
     pub boot_id: String,
     /// The Unix socket on which the shim listens for the agent.
     pub socket: PathBuf,
-    /// The mechanism that contains the runner's processes: `cgroup`, `pidns` or `weak`.
+    /// How the runner's processes are kept together so that all of them can be killed: `cgroup`, `pidns` (a PID namespace), or
+    /// `weak` (neither; the shim kills its descendants one by one).
     pub fence: String,
-    /// The runner's own cgroup v2 directory; empty without one.
+    /// The runner's own cgroup v2 directory; empty if the runner has none.
     pub cgroup: PathBuf,
     pub started_at_unix_ms: i64,
 }
 
 impl Identity {
-    /// An identity without processes, for a runner of which only the id and the epoch (`key`) are known.
+    /// A placeholder for a runner whose processes are unknown. `key` holds the runner's id and epoch.
     #[must_use]
-    pub(crate) fn unknown(key: &RunnerKey, boot_id: &str) -> Self {
+    pub(crate) fn placeholder(key: &RunnerKey, boot_id: &str) -> Self {
         let Epoch { incarnation, index } = key.epoch();
         Self {
             protocol: 0,
-            runner: key.runner().to_owned(),
+            runner: key.runner_id().to_owned(),
             incarnation,
             index,
             pid: 0,
@@ -86,11 +93,11 @@ impl Identity {
         }
     }
 
-    /// The two sockets of the shim that keeps its files in `home`: one in the agent's socket directory, and one in `home`, since a
-    /// logout may empty the socket directory.
+    /// The two sockets on which the shim listens: [`Self::socket`], and a fallback in `shim_dir`, the directory with the shim's
+    /// files. The fallback exists because the system might delete the first socket when the Unix user logs out.
     #[must_use]
-    pub(crate) fn socket_paths(&self, home: &Path) -> Vec<PathBuf> {
-        vec![self.socket.clone(), super::listeners::fallback_socket(home)]
+    pub(crate) fn socket_paths(&self, shim_dir: &Path) -> Vec<PathBuf> {
+        vec![self.socket.clone(), super::listeners::fallback_socket(shim_dir)]
     }
 
     /// Writes the file.
@@ -100,13 +107,13 @@ impl Identity {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let mut file = open(dir)?;
         if file.metadata()?.len() > 0 {
-            // An earlier attempt, which never reached its exec, has left content behind.
+            // An earlier attempt to start the runner wrote the file, but never executed the command.
             file.set_len(0)?;
         }
         file.write_all(&serde_json::to_vec(self)?)
     }
 
-    /// Reads the file; `None` when it is missing or only partly written. In both cases no command was ever exec'd.
+    /// Reads the file; `None` when it is missing or only partly written. In both cases no command was ever executed.
     ///
     /// # Errors
     /// When it exists but cannot be read.
@@ -119,18 +126,18 @@ impl Identity {
     }
 }
 
-/// Creates the empty file, which means that nothing has run here, and allocates its block: a disk that fills up later cannot stop a
-/// start half-way.
+/// Creates the file and allocates its disk space in advance, so that a disk that fills up later cannot stop the runner's start
+/// half-way. The file stays empty, which means that no command has run here.
 ///
 /// # Errors
 /// File system errors.
-pub fn reserve(dir: &Path) -> io::Result<()> {
+pub fn preallocate_file(dir: &Path) -> io::Result<()> {
     let file = open(dir)?;
     if file.metadata()?.blocks() > 0 {
         return Ok(());
     }
-    match rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, BLOCK_BYTES) {
-        // Not every file system can reserve; there a full disk makes the start fail.
+    match rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, RESERVED_BYTES) {
+        // Some file systems cannot allocate space in advance. On those, a full disk makes the start fail.
         Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),
     }

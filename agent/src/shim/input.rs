@@ -1,9 +1,9 @@
-//! Passes the input of users and scripts to the runner's program. This file is part of the *shim*, the process that owns one runner's
-//! terminal and outlives the agent. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one
-//! viewer that may type.
+//! Passes the input of users and scripts to the program of a *runner*, a command that the cluster runs. This file is part of the
+//! *shim*, the process that owns one runner's terminal. A *viewer* is a client that is attached to that terminal, and the
+//! *driver* is the one viewer that is allowed to type.
 //!
-//! Input may be *counted*: the client names an input id, and the shim counts the bytes that the program got under that id. The client
-//! can then resend after a lost connection, and no byte is typed twice. The counts are in `self.taken`.
+//! Input can be *counted*: the client chooses an input id, and the shim counts the bytes that the program got under that id. The
+//! client can then resend after a lost connection, and no byte is typed twice.
 //!
 //! In every method, `index` is the position in `self.clients` of the connection that is being served.
 
@@ -17,66 +17,70 @@ use super::viewer::CountedInput;
 use super::wire::{self, kind};
 use crate::clock::boottime_ms;
 
-/// Why something is not typed: code and message.
+/// The error code and message with which input is refused.
 type Refusal = (&'static str, String);
 
 impl Shim {
     /// Handles uncounted input from a viewer.
-    pub(super) fn input(&mut self, index: usize, body: &[u8]) {
+    pub(super) fn handle_input(&mut self, index: usize, body: &[u8]) {
         if self.check_driver(index) {
-            self.program.type_in(body);
+            self.program.queue_input(body);
         }
     }
 
-    /// Counts this connection's input under the id that its viewer used on earlier connections. Returns the count so far, or
-    /// `None` if `id` is not a valid input id.
-    pub(super) fn count_input(&mut self, index: usize, id: &str) -> Option<u64> {
+    /// Starts counting this connection's input under `id`, which the viewer might have used on earlier connections. Returns the
+    /// count so far, or `None` if `id` is not a valid input id.
+    pub(super) fn start_counting_input(&mut self, index: usize, id: &str) -> Option<u64> {
         if !is_input_id(id) {
             return None;
         }
-        self.clients[index].input = Some(CountedInput { id: id.to_owned(), count_changed: false });
+        self.clients[index].counted_input = Some(CountedInput { id: id.to_owned(), must_send_count: false });
         Some(self.register_input_id(id))
     }
 
-    /// Starts or continues the count for `id`, and returns it. If too many ids are counted, one that no connection uses is forgotten.
+    /// Starts or continues the count for `id`, and returns the count. The shim remembers only a limited number of ids. At
+    /// that limit, it forgets the least recently used id. It never forgets an id that an open connection is using.
     fn register_input_id(&mut self, id: &str) -> u64 {
-        let inputs = self.clients.iter().filter_map(|client| client.input.as_ref());
-        let connected: Vec<&str> = inputs.map(|input| input.id.as_str()).collect();
-        self.taken.begin(id, |known| connected.contains(&known))
+        let inputs = self.clients.iter().filter_map(|client| client.counted_input.as_ref());
+        let ids_in_use: Vec<&str> = inputs.map(|input| input.id.as_str()).collect();
+        self.accepted_input.start_tracking(id, |known_id| ids_in_use.contains(&known_id))
     }
 
-    /// Handles counted input from a viewer. Bytes that cannot be passed to the program are not counted, so the viewer keeps them.
-    pub(super) fn typed(&mut self, index: usize, body: &[u8]) {
-        let Some((offset, data)) = wire::parse_typed(body) else {
+    /// Handles counted input from a viewer. Bytes that cannot be passed to the program are not counted, so the viewer keeps
+    /// them and can send them again.
+    pub(super) fn handle_counted_input(&mut self, index: usize, body: &[u8]) {
+        let Some((offset, data)) = wire::parse_counted_input(body) else {
             return self.clients[index].refuse("bad_request", "input without an offset");
         };
         if !self.check_driver(index) {
             return;
         }
-        let Some(input) = &mut self.clients[index].input else {
+        let Some(input) = &mut self.clients[index].counted_input else {
             return self.clients[index]
-                .refuse("bad_request", "attach with an input id to have input counted");
+                .refuse("bad_request", "counted input requires attaching with an input id");
         };
-        input.count_changed = true;
+        input.must_send_count = true;
         // Skip the bytes that the program already got.
-        let fresh = self.taken.fresh(&input.id, offset, data);
-        if !self.finished && self.program.type_in(fresh) {
-            self.taken.add(&input.id, fresh.len());
+        let new_bytes = self.accepted_input.new_bytes(&input.id, offset, data);
+        if !self.has_runner_ended && self.program.queue_input(new_bytes) {
+            self.accepted_input.add(&input.id, new_bytes.len());
         }
     }
 
-    /// Reports to the viewer how much of its input was accepted, if that has changed.
+    /// Reports to the viewer how much of its input was accepted, if it has sent counted input since the last report.
     pub(super) fn send_input_count(&mut self, index: usize) {
-        let Some(input) = self.clients[index].input.as_mut().filter(|input| input.count_changed) else {
+        let Some(input) = self.clients[index].counted_input.as_mut().filter(|input| input.must_send_count)
+        else {
             return;
         };
-        input.count_changed = false;
-        let offset = self.taken.of(&input.id).unwrap_or_default();
-        self.clients[index].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
+        input.must_send_count = false;
+        let offset = self.accepted_input.count_of(&input.id).unwrap_or_default();
+        let accepted_count = v1::AttachTaken { offset };
+        self.clients[index].push(wire::frame(kind::INPUT_COUNT, &accepted_count));
     }
 
-    /// Handles the program's terminal queries (such as the cursor position): types the answers that are ready, and forwards to the
-    /// driver the queries that only its real terminal can answer.
+    /// Handles the program's terminal queries (such as the cursor position): types the answers that are ready, and forwards to
+    /// the driver the queries that only its real terminal can answer.
     pub(super) fn answer_queries(&mut self) {
         let mut driver_client = self.clients.iter_mut().find(|client| Some(client.id) == self.driver);
         let driver = match &driver_client {
@@ -84,20 +88,24 @@ impl Shim {
             Some(_) => Driver::CannotAnswer,
             None => Driver::Nobody,
         };
+        // `self.queries` holds the queries that were found in the program's output and are not answered yet.
         let mut answers = String::new();
-        while let Some(action) = self.queries.next(driver, boottime_ms()) {
+        while let Some(action) = self.queries.next_action(driver, boottime_ms()) {
             match (action, &mut driver_client) {
-                (QueryAction::Type(answer), _) => answers.push_str(&answer),
-                (QueryAction::Ask(query), Some(client)) => client.offer(wire::frame(kind::QUERY, &query)),
-                (QueryAction::Ask(_), None) => {}
+                (QueryAction::WriteAnswer(answer), _) => answers.push_str(&answer),
+                (QueryAction::Relay(query), Some(client)) => {
+                    client.push_unless_backlogged(wire::frame(kind::QUERY, &query))
+                }
+                (QueryAction::Relay(_), None) => {}
             }
         }
-        if !answers.is_empty() && !self.finished && self.program.pending_input() < INPUT_MAX {
-            self.program.type_in(answers.as_bytes());
+        // The answers are dropped if `INPUT_MAX` bytes are already waiting for the program to read them.
+        if !answers.is_empty() && !self.has_runner_ended && self.program.pending_input_len() < INPUT_MAX {
+            self.program.queue_input(answers.as_bytes());
         }
     }
 
-    /// Closes the program's input, if the driver asks for it.
+    /// Handles a request to close the program's input. Only the driver is allowed to close it.
     pub(super) fn close_input(&mut self, index: usize) {
         if self.check_driver(index) {
             self.program.close_input();
@@ -105,7 +113,7 @@ impl Shim {
     }
 
     /// Handles uncounted input from a client that is not attached.
-    pub(super) fn type_in(&mut self, index: usize, input: wire::Type) {
+    pub(super) fn handle_send_input(&mut self, index: usize, input: wire::SendInput) {
         match self.try_type(&input.data, input.steal) {
             Ok(()) => self.reply_done(index),
             Err((code, message)) => self.clients[index].refuse(code, &message),
@@ -114,39 +122,42 @@ impl Shim {
 
     /// Handles counted input from a client that is not attached. The request id serves as the input id. Empty input only
     /// queries the count.
-    pub(super) fn type_once(&mut self, index: usize, once: wire::TypeOnce) {
-        let (id, input) = (once.request_id, once.input.unwrap_or_default());
+    pub(super) fn handle_send_input_once(&mut self, index: usize, request: wire::SendInputOnce) {
+        let (id, input) = (request.request_id, request.input.unwrap_or_default());
         if !is_input_id(&id) {
-            return self.clients[index].refuse("bad_request", "a request id has 1 to 64 characters");
+            return self.clients[index].refuse("bad_request", "a request id must have 1 to 64 characters");
         }
-        let is_known = self.taken.of(&id).is_some();
-        let fresh = if is_known { self.taken.fresh(&id, 0, &input.data) } else { input.data.as_slice() };
-        if !fresh.is_empty() {
-            if let Err((code, message)) = self.try_type(fresh, input.steal) {
+        let is_known = self.accepted_input.count_of(&id).is_some();
+        let new_bytes =
+            if is_known { self.accepted_input.new_bytes(&id, 0, &input.data) } else { input.data.as_slice() };
+        if !new_bytes.is_empty() {
+            if let Err((code, message)) = self.try_type(new_bytes, input.steal) {
                 return self.clients[index].refuse(code, &message);
             }
             self.register_input_id(&id);
-            self.taken.add(&id, fresh.len());
+            self.accepted_input.add(&id, new_bytes.len());
         }
-        let offset = self.taken.of(&id).unwrap_or_default();
-        self.clients[index].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
+        let offset = self.accepted_input.count_of(&id).unwrap_or_default();
+        let accepted_count = v1::AttachTaken { offset };
+        self.clients[index].push(wire::frame(kind::INPUT_COUNT, &accepted_count));
     }
 
-    /// Types `data` for a client that is not attached. With `steal` it does so even while there is a driver.
+    /// Types `data` for a client that is not attached. While there is a driver, this is refused unless `steal` is set.
     fn try_type(&mut self, data: &[u8], steal: bool) -> Result<(), Refusal> {
-        if self.finished {
+        if self.has_runner_ended {
             return Err(("runner_ended", "the command has ended".into()));
         }
+        // To *park* a coding-agent session is to stop its runner so that the session can be resumed later.
         if self.state.is_being_parked() {
             return Err(("input_closed", "the session is being parked".into()));
         }
         if self.driver.is_some() && !steal {
             return Err(("driver_taken", format!("{} drives this runner", self.driver_name())));
         }
-        if self.program.pending_input() + data.len() > 2 * INPUT_MAX {
+        if self.program.pending_input_len() + data.len() > 2 * INPUT_MAX {
             return Err(("input_full", "the program is not reading its input".into()));
         }
-        if !self.program.type_in(data) {
+        if !self.program.queue_input(data) {
             return Err(("input_closed", "the program's input is closed".into()));
         }
         Ok(())

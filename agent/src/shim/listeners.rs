@@ -1,6 +1,9 @@
-//! The listening sockets of a *shim*, the process that owns one runner's terminal. The first socket is in the agent's socket directory,
-//! and is created before the command starts. A user's logout may empty that directory, so there is a second socket, the *fallback*, in
-//! the runner's own directory. Creating the fallback is a disk write, so it is delayed, and short commands never get it.
+//! The listening sockets of a *shim*. A shim is the process that owns the terminal of one *runner*, a command that the cluster
+//! runs. The host agent (the daemon on this host) connects to these sockets to talk to the shim.
+//!
+//! The *primary* socket is in the host agent's socket directory, and is created before the command starts. The system might empty
+//! that directory when the user logs out, so there is also a *fallback* socket in the runner's directory. Creating the fallback
+//! socket is a disk write, so the shim postpones it, and never creates it for a command that exits quickly.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -13,16 +16,16 @@ use rustix::event::epoll;
 
 use super::SOCKET_PATH_MAX;
 
-/// Name of the socket in the runner's directory.
+/// The file name of the fallback socket.
 const FALLBACK_SOCKET: &str = "sock";
 
-/// The path of the second socket, in the runner's directory `dir`.
-pub(crate) fn fallback_socket(dir: &Path) -> PathBuf {
-    dir.join(FALLBACK_SOCKET)
+/// The path of the fallback socket, in the runner's directory.
+pub(crate) fn fallback_socket(runner_dir: &Path) -> PathBuf {
+    runner_dir.join(FALLBACK_SOCKET)
 }
 
-/// Returns a path to the same file that is short enough for a socket address. It may go through /proc/self/fd, so the returned handle
-/// must stay open while the path is used.
+/// Returns a path to the same file that is short enough for a socket address. A long path is shortened by referring to
+/// its directory through /proc/self/fd. The open directory is then returned too, and must stay open while the path is used.
 ///
 /// # Errors
 /// When the directory cannot be opened.
@@ -40,34 +43,35 @@ pub(crate) fn short_socket_path(path: &Path) -> io::Result<(PathBuf, Option<File
 #[derive(Debug)]
 pub(super) struct Listeners {
     epoll_fd: OwnedFd,
-    listeners: Vec<UnixListener>,
-    /// The path of the second socket, until it is created.
+    sockets: Vec<UnixListener>,
+    /// The path of the fallback socket, until it is created.
     pending_fallback: Option<PathBuf>,
 }
 
 impl Listeners {
-    /// Listens at `socket`. If that fails, the second socket in `dir` is created at once instead.
+    /// Listens at `primary_socket`. If that fails, creates the fallback socket in `runner_dir` at once.
     ///
     /// # Errors
-    /// When neither can be made.
-    pub(super) fn open(socket: &Path, dir: &Path) -> io::Result<Self> {
+    /// When neither socket can be created.
+    pub(super) fn open(primary_socket: &Path, runner_dir: &Path) -> io::Result<Self> {
         let epoll_fd = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let mut listeners = Self { epoll_fd, listeners: Vec::new(), pending_fallback: None };
-        match listeners.add(socket) {
-            Ok(()) => listeners.pending_fallback = Some(fallback_socket(dir)),
-            Err(_) => listeners.add(&fallback_socket(dir))?,
+        let mut listeners = Self { epoll_fd, sockets: Vec::new(), pending_fallback: None };
+        match listeners.add(primary_socket) {
+            Ok(()) => listeners.pending_fallback = Some(fallback_socket(runner_dir)),
+            Err(_) => listeners.add(&fallback_socket(runner_dir))?,
         }
         Ok(listeners)
     }
 
-    /// Creates the second socket; later calls do nothing. An error is ignored, since the runner runs without it.
-    pub(super) fn open_second(&mut self) {
+    /// Creates the fallback socket; later calls do nothing. An error is ignored, because the runner works without this socket.
+    pub(super) fn open_fallback(&mut self) {
         if let Some(path) = self.pending_fallback.take() {
             drop(self.add(&path));
         }
     }
 
-    /// Adds a listener. This shim holds the lock on the runner's directory, so an existing socket of that name is stale.
+    /// Listens at `path`, replacing any socket that is already there. Such a socket is stale: only the shim that holds the lock
+    /// on the runner's directory listens for that runner, and this shim holds the lock.
     ///
     /// # Errors
     /// File system errors.
@@ -78,7 +82,7 @@ impl Listeners {
         std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
         epoll::add(&self.epoll_fd, &listener, epoll::EventData::new_u64(0), epoll::EventFlags::IN)?;
-        self.listeners.push(listener);
+        self.sockets.push(listener);
         Ok(())
     }
 
@@ -88,7 +92,7 @@ impl Listeners {
     /// `WouldBlock` when no connection is pending.
     pub(super) fn accept(&self) -> io::Result<(UnixStream, SocketAddr)> {
         let mut accepted = Err(io::ErrorKind::WouldBlock.into());
-        for listener in &self.listeners {
+        for listener in &self.sockets {
             accepted = listener.accept();
             if accepted.is_ok() {
                 break;
@@ -113,9 +117,9 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("x".repeat(120));
         std::fs::create_dir(&dir).unwrap();
-        let socket = temp.path().join("first");
+        let socket = temp.path().join("primary");
         let mut listeners = Listeners::open(&socket, &dir).unwrap();
-        listeners.open_second();
+        listeners.open_fallback();
         for path in [socket, fallback_socket(&dir)] {
             let (short, _dir) = short_socket_path(&path).unwrap();
             let _stream = UnixStream::connect(short).unwrap();
@@ -125,9 +129,9 @@ mod tests {
     }
 
     #[test]
-    fn without_the_socket_directory_the_shim_listens_in_its_own_directory() {
+    fn without_the_socket_directory_the_shim_listens_at_the_fallback_socket() {
         let temp = tempfile::tempdir().unwrap();
-        let listeners = Listeners::open(&temp.path().join("gone/first"), temp.path()).unwrap();
+        let listeners = Listeners::open(&temp.path().join("missing/primary"), temp.path()).unwrap();
         let _stream = UnixStream::connect(fallback_socket(temp.path())).unwrap();
         assert!(listeners.accept().is_ok());
     }

@@ -1,13 +1,17 @@
-//! The *shim*: the process that supervises one runner. It owns the runner's terminal, output log, emulated screen and process tree, and
-//! it outlives the agent.
+//! The *shim*: the process that supervises one *runner*, a command that the cluster runs on this host. The shim owns the runner's
+//! terminal, output log, emulated screen and process tree. It outlives the host agent, the daemon that starts it.
 //!
-//! It is the same binary as the agent, but has no async runtime: one thread runs one `poll` loop. It reads its start request, the
-//! [`Order`], from stdin and answers with a [`Readiness`] on stdout. From then on it is reachable only through a Unix socket. Its
-//! directory holds all its state: `shim.lock` (locked while it lives), `shim.json` (its [`Identity`]), `exit` (the record of how the
-//! runner ended) and `log/`.
+//! The shim is the same binary as the host agent, but has no async runtime: one thread runs one `poll` loop. It reads an
+//! [`Order`], which says what to start, from stdin and answers with a [`Readiness`] on stdout. From then on it is reachable only
+//! through a Unix socket. The runner's directory holds all the shim's state: `shim.lock` (locked while the shim lives),
+//! `shim.json` (the shim's [`Identity`]), `exit` (the record of how the runner ended) and `log/` (the runner's output).
 //!
-//! Shims are usually forked by the *zygote*, a small helper process. A *fence* (a cgroup or PID namespace) keeps the runner's processes
-//! together. With a cgroup, the shim's parent stays as its *guardian*, and kills the cgroup when the shim dies.
+//! Shims are usually forked by the *zygote*, a small helper process of the host agent. A *fence* is the cgroup or PID namespace
+//! that contains the runner's processes, so that all of them can be killed. With a cgroup, the shim's parent process keeps
+//! running as a *guardian*, which kills the processes in the cgroup when the shim dies.
+//!
+//! A runner's *deadline* is the time by which it must be dead, because the cluster might then start it on another host. The host
+//! agent keeps postponing the deadline while it has contact with the cluster.
 
 mod clients;
 pub(crate) mod countdown;
@@ -57,11 +61,12 @@ use log::writer::{Limits, LogWriter};
 use program::{Program, StartFailure};
 use queries::Queries;
 use serve::{Shim, ShimParts};
-use state::State;
+use state::RunnerReport;
 use stratavore_screen::{DEFAULT_SIZE, Screen, Size};
 use wire::{Order, Readiness};
 
-/// A shim's `oom_score_adj`. The kernel should spare it: it is small, and only it can record how the runner ended.
+/// A shim's `oom_score_adj`. The OOM killer should spare a shim, which is small and is the only process that can record how the
+/// runner ended.
 const OOM_SCORE_ADJ: &str = "-900";
 
 /// Longest path of a unix socket, the terminating zero included.
@@ -70,43 +75,47 @@ pub const SOCKET_PATH_MAX: usize = 108;
 /// How this process was started.
 #[derive(Debug)]
 enum Origin {
-    /// Exec'd by the agent, which waits for it.
+    /// Exec'd by the host agent, which waits for it.
     Spawned,
-    /// Forked by the agent's zygote; its command line is still the zygote's. The `Title` lets it overwrite that command line.
-    Forked(Option<zygote::Title>),
+    /// Forked by the zygote, whose command line this process still has. The `CommandLineMemory` is used to overwrite that command
+    /// line, so that `ps` shows this process as a shim.
+    Forked(Option<zygote::CommandLineMemory>),
 }
 
-/// Entry of `stratavore-agent shim`.
+/// The entry point of `stratavore-agent shim`.
 pub fn main() -> ! {
     run(Origin::Spawned)
 }
 
 /// Takes the order from stdin and becomes a shim.
 fn run(origin: Origin) -> ! {
-    let code = match start(origin) {
+    let code = match detach_and_run(origin) {
         Ok(()) => 0,
         Err(error) => {
-            send_readiness(&Readiness { error: diagnosis::system(&error), ..Default::default() });
+            send_readiness(&Readiness {
+                error: diagnosis::describe_system_error(&error),
+                ..Default::default()
+            });
             1
         }
     };
     fork::exit_now(code)
 }
 
-/// Sends the answer to the agent, which reads stdout to its end.
+/// Sends the answer to the host agent, which reads stdout to its end.
 fn send_readiness(readiness: &Readiness) {
-    // If the agent has died meanwhile, the next agent finds the state in the directory.
+    // If the host agent has died meanwhile, it finds the runner's state in the directory after its restart.
     drop(io::stdout().write_all(&readiness.encode_to_vec()).and_then(|()| io::stdout().flush()));
 }
 
-/// Reads the order, locks the directory, detaches from the agent, sets up the fence, and runs the shim.
-fn start(origin: Origin) -> io::Result<()> {
+/// Reads the order, locks the directory, detaches from the host agent, sets up the fence, and runs the shim.
+fn detach_and_run(origin: Origin) -> io::Result<()> {
     let order = read_order()?;
     let dir = PathBuf::from(&order.dir);
     let Some(lock) = lock_unused_dir(&dir)? else {
         send_readiness(&Readiness {
-            taken: true,
-            error: "the directory is taken".into(),
+            already_started: true,
+            error: "the directory is or was used by another shim".into(),
             ..Default::default()
         });
         return Ok(());
@@ -114,31 +123,32 @@ fn start(origin: Origin) -> io::Result<()> {
     match origin {
         Origin::Spawned => {
             if let Side::Parent(_) = fork::fork()? {
-                // The parent exits at once: the agent waits for it, and the child continues as the shim.
+                // The parent exits at once, because the host agent is waiting for that exit. The child continues as the shim.
                 return Ok(());
             }
-            fork::ignore_hangups();
+            fork::ignore_terminal_and_pipe_signals();
             fork::minimize_memory();
         }
         // The zygote has already set up signals and memory.
-        Origin::Forked(Some(title)) => title.write(&order),
+        Origin::Forked(Some(command_line)) => command_line.overwrite(&order),
         Origin::Forked(None) => {}
     }
     rustix::process::setsid()?;
     let fence = Fence::prepare(&order.fence.clone().unwrap_or_default());
     let fence = match fence {
         Ok(fence) => fence,
-        Err(error) => return record_refusal(&order, &dir, "limits_refused", error.to_string()),
+        Err(error) => return record_early_failure(&order, &dir, "limits_refused", error.to_string()),
     };
-    // The *leaf* is the runner's own cgroup. Without one there is no guardian.
+    // The *leaf* is the runner's own cgroup. Without a leaf there is no guardian.
     let Some(leaf) = &fence.leaf else { return run_shim(order, &dir, fence, lock, None) };
-    // This process becomes the guardian. A child does not inherit the subreaper setting, so `run_shim` sets it again.
+    // This process becomes the guardian, and its child becomes the shim. Each must be a subreaper, which adopts its orphaned
+    // descendants. A child does not inherit that setting, so `run_shim` sets it again.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let (read_end, write_end) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
     match fork::fork()? {
         Side::Parent(shim) => {
             drop((write_end, lock));
-            guardian::watch(read_end, leaf, shim)
+            guardian::run(read_end, leaf, shim)
         }
         Side::Child => {
             drop(read_end);
@@ -162,8 +172,8 @@ fn read_order() -> io::Result<Order> {
     Ok(order)
 }
 
-/// Locks the directory. Returns `None` if another shim holds it or a command has already been started in it, which must not happen
-/// twice (rule P2 in docs/protocol.md).
+/// Locks the directory. Returns `None` if another shim holds the lock, or if a command has already been started in this
+/// directory. A command must never be started twice (rule P2 in docs/protocol.md).
 fn lock_unused_dir(dir: &Path) -> io::Result<Option<File>> {
     let lock = open_lock(dir)?;
     match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -180,16 +190,16 @@ fn open_lock(dir: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)
 }
 
-/// Whether the peer may send commands: our own user, or root.
-fn is_allowed(stream: &UnixStream) -> bool {
+/// Whether the peer is allowed to send requests. It must run as the same Unix user as this process, or as root.
+fn is_peer_allowed(stream: &UnixStream) -> bool {
     let ours = rustix::process::geteuid();
     rustix::net::sockopt::socket_peercred(stream).is_ok_and(|peer| peer.uid == ours || peer.uid.is_root())
 }
 
 /// Durably records a start that failed before the exit file was created, and reports it.
-fn record_refusal(order: &Order, dir: &Path, reason: &str, message: String) -> io::Result<()> {
-    let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
-    state.failed(reason, message, log::wall_ms());
+fn record_early_failure(order: &Order, dir: &Path, reason: &str, message: String) -> io::Result<()> {
+    let mut state = RunnerReport::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
+    state.mark_failed(reason, message, log::wall_ms());
     let exit_file = ExitFile::create(dir)?;
     exit_file.write(state.record())?;
     exit_file.sync()?;
@@ -197,8 +207,8 @@ fn record_refusal(order: &Order, dir: &Path, reason: &str, message: String) -> i
     Ok(())
 }
 
-/// Starts the command, answers the agent, and runs the loop. `lock` and `guardian_pipe` stay open until the shim exits; the guardian
-/// waits for that pipe to close.
+/// Starts the command, answers the host agent, and runs the `poll` loop. `lock` and `guardian_pipe` stay open until the shim
+/// exits; the guardian waits for that pipe to close.
 fn run_shim(
     mut order: Order,
     dir: &Path,
@@ -207,43 +217,46 @@ fn run_shim(
     guardian_pipe: Option<OwnedFd>,
 ) -> io::Result<()> {
     fork::set_name(identity::PROCESS_NAME);
-    record_panics(dir);
+    install_panic_hook(dir);
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let inherited_score = lower_oom_score();
     let oom_score_adj = order.oom_score_adj.map(|score| score.to_string().into_bytes()).or(inherited_score);
     let signals = fork::signal_fd()?;
     let prepared = prepare(&order, dir);
     if prepared.is_err() {
-        // The agent may retry this start. Remove the cgroup now, so that the next shim does not use one that this shim's guardian is
-        // about to kill.
+        // The host agent might retry this start. Remove the cgroup now. Otherwise the next shim could reuse it just before this
+        // shim's guardian kills everything in it.
         fence.remove();
         remove_socket(&order);
     }
     let Prepared { exit_file, log, listeners, mut deadline } = prepared?;
     let (log_dir, size) = (log.dir().to_owned(), terminal_size(&order));
-    let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
-    let mut started = launch(&order, dir, &fence, size, &oom_score_adj, &deadline);
-    if started.as_ref().is_err_and(|failure| failure.namespace) {
-        // The host reported that it supports PID namespaces but refuses one (a container may forbid mounting /proc): start without it.
+    let mut state = RunnerReport::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
+    let mut started = start_command(&order, dir, &fence, size, &oom_score_adj, &deadline);
+    if started.as_ref().is_err_and(|failure| failure.is_namespace_error) {
+        // The PID namespace could not be set up, for example because a container forbids mounting /proc. Start without a
+        // namespace.
         order.fence.get_or_insert_default().pid_namespace = false;
-        started = launch(&order, dir, &fence, size, &oom_score_adj, &deadline);
+        started = start_command(&order, dir, &fence, size, &oom_score_adj, &deadline);
     }
     let (program, identity) = match started {
         Ok(started) => started,
         Err(failure) => {
             fence.remove();
             remove_socket(&order);
-            return record_failure(state, &exit_file, failure);
+            return record_start_failure(state, &exit_file, failure);
         }
     };
-    state.running(&identity.fence, identity.started_at_unix_ms, program.command);
+    state.mark_running(&identity.fence, identity.started_at_unix_ms, program.program_pid);
     send_readiness(&Readiness { record: Some(state.record().clone()), ..Default::default() });
+    // Publish the deadline in the runner's directory, where other processes can read it.
     deadline.write_file();
     fork::silence_stdio()?;
     let screen = order.tty.then(|| Screen::new(size));
-    // A size in the order means that the launch came from a terminal. That terminal attaches shortly, and can answer the program's
-    // queries, such as for the cursor position.
-    let queries = Queries::new(order.rows > 0, crate::clock::boottime_ms());
+    // A terminal size in the order means that the user launched the runner from a terminal. That terminal will attach shortly,
+    // and can then answer the command's terminal queries, such as a request for the cursor position.
+    let expects_terminal = order.rows > 0;
+    let queries = Queries::new(expects_terminal, crate::clock::boottime_ms());
     let kill_grace_ms = order.kill_grace_ms;
     let socket = order.socket.clone();
     drop(order);
@@ -277,8 +290,9 @@ struct Prepared {
 
 /// Creates the [`Prepared`] resources. If this fails, no exit record is written, so the start can be retried.
 fn prepare(order: &Order, dir: &Path) -> io::Result<Prepared> {
-    identity::reserve(dir)?;
+    identity::preallocate_file(dir)?;
     Ok(Prepared {
+        // `order.lease` contains the runner's first deadline.
         deadline: Deadline::arm(order.lease.unwrap_or_default(), order.kill_grace_ms, dir)?,
         exit_file: ExitFile::create(dir)?,
         log: LogWriter::open(&log::dir(dir), log_limits(order))?,
@@ -287,7 +301,7 @@ fn prepare(order: &Order, dir: &Path) -> io::Result<Prepared> {
 }
 
 /// Starts the command. `shim.json` is written before the command execs.
-fn launch(
+fn start_command(
     order: &Order,
     dir: &Path,
     fence: &Fence,
@@ -297,29 +311,33 @@ fn launch(
 ) -> Result<(Program, Identity), StartFailure> {
     let mut identity = None;
     let program = Program::start(order, fence, size, oom_score_adj, |child, fence_kind| {
-        let created = identify(order, child.as_raw_pid(), fence_kind);
-        created.write(dir)?;
-        // The runner must be dead by its deadline. This is the last check before the command may exec (rule P10).
-        deadline.check()?;
-        identity = Some(created);
+        let new_identity = build_identity(order, child.as_raw_pid(), fence_kind);
+        new_identity.write(dir)?;
+        // Refuse to start if the deadline is too close. This is the last check before the command execs (rule P10).
+        deadline.check_can_start()?;
+        identity = Some(new_identity);
         Ok(())
     })
-    .map_err(|failure| if deadline.is_over() { deadline::too_late() } else { failure })?;
+    .map_err(|failure| if deadline.is_kill_due() { deadline::too_late_failure() } else { failure })?;
     match identity {
         Some(identity) => Ok((program, identity)),
         None => Err(io::Error::other("the command started without an identity").into()),
     }
 }
 
-/// Writes the message of a panic to the runner's directory, since a shim has no log of its own.
-fn record_panics(dir: &Path) {
+/// Makes a panic write its message to the runner's directory, since a shim has no log for its own diagnostics.
+fn install_panic_hook(dir: &Path) {
     let path = dir.join("shim.panic");
     std::panic::set_hook(Box::new(move |panic| drop(std::fs::write(&path, format!("{panic}\n")))));
 }
 
 /// Durably records that the command could not be started, and reports it.
-fn record_failure(mut state: State, exit_file: &ExitFile, failure: StartFailure) -> io::Result<()> {
-    state.failed(failure.reason, failure.message, log::wall_ms());
+fn record_start_failure(
+    mut state: RunnerReport,
+    exit_file: &ExitFile,
+    failure: StartFailure,
+) -> io::Result<()> {
+    state.mark_failed(failure.reason, failure.message, log::wall_ms());
     exit_file.write(state.record())?;
     exit_file.sync()?;
     send_readiness(&Readiness { record: Some(state.record().clone()), ..Default::default() });
@@ -348,8 +366,10 @@ fn remove_socket(order: &Order) {
 }
 
 /// Builds the content of `shim.json`. `child` is the pid of the forked command.
-fn identify(order: &Order, child: i32, fence_kind: fence::Kind) -> Identity {
+fn build_identity(order: &Order, child: i32, fence_kind: fence::Kind) -> Identity {
     let pid = rustix::process::getpid().as_raw_pid();
+    // The epoch identifies this start of the runner. It consists of an incarnation (a counter that each restore or forced
+    // recovery of the cluster raises) and a Raft log index.
     let epoch = order.epoch.unwrap_or_default();
     let start_ticks = |pid| Stat::read(pid).map_or(0, |stat| stat.start_ticks);
     Identity {
@@ -369,7 +389,8 @@ fn identify(order: &Order, child: i32, fence_kind: fence::Kind) -> Identity {
     }
 }
 
-/// Lowers this process's `oom_score_adj` if that is allowed; returns the previous value, for the command.
+/// Lowers this process's `oom_score_adj` if that is allowed. Returns the previous value, so that the command can be given that
+/// value instead of inheriting the lowered one.
 fn lower_oom_score() -> Option<Vec<u8>> {
     let path = "/proc/self/oom_score_adj";
     let before = std::fs::read(path).ok()?;

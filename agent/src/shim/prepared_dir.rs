@@ -1,6 +1,7 @@
-//! Prepares a runner's directory ahead of its start. The *shim* is the process that owns the runner's terminal. Every file that it needs
-//! before it starts the command is created here, empty. Creating a file can wait milliseconds for the file system's journal, whereas
-//! opening an existing one does not.
+//! Prepares a directory for a runner (one command that the cluster runs) in advance, so that the runner starts sooner. Before the
+//! command starts, several files must exist for its *shim*, the process that owns the runner's terminal. This module creates
+//! them, empty. Creating a file can block for milliseconds on the file system's journal, whereas opening an existing file does
+//! not.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -11,15 +12,16 @@ use super::exit::ExitFile;
 use super::identity;
 use super::log::{self, writer::LogWriter};
 
-/// Creates the directory and its files. The shim and the agent treat it like an empty directory: nothing has run in it.
+/// Creates the directory and its files. The shim and the host agent (the daemon that starts shims) treat the result as unused,
+/// just like an empty directory.
 ///
 /// # Errors
-/// File system errors; files created up to then remain.
-pub fn make(dir: &Path) -> io::Result<()> {
+/// Fails on a file system error. The files that were already created are not removed.
+pub fn create(dir: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(dir)?;
     // These calls are made only for the files that they create.
     super::open_lock(dir)?;
-    identity::reserve(dir)?;
+    identity::preallocate_file(dir)?;
     ExitFile::create(dir)?;
     LogWriter::open(&log::dir(dir), log::writer::Limits::default())?;
     Ok(())
@@ -34,12 +36,12 @@ mod tests {
     #[test]
     fn a_prepared_directory_counts_as_unused_and_can_be_locked_once() {
         let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("blank");
-        make(&dir).unwrap();
+        let dir = temp.path().join("prepared");
+        create(&dir).unwrap();
         assert!(exit::read(&dir).unwrap().is_none());
         assert!(Identity::read(&dir).unwrap().is_none());
         let lock = crate::shim::lock_unused_dir(&dir).unwrap();
         assert!(lock.is_some());
-        assert!(crate::shim::lock_unused_dir(&dir).unwrap().is_none(), "held");
+        assert!(crate::shim::lock_unused_dir(&dir).unwrap().is_none(), "the first lock is still held");
     }
 }

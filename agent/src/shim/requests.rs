@@ -1,41 +1,48 @@
-//! Handles the requests that arrive on a shim's socket. This file is part of the *shim*, the process that owns one runner's terminal
-//! and outlives the agent.
+//! Handles the requests that arrive on a shim's socket. A *runner* is a command that the cluster runs. Its *shim* is the
+//! process that owns the runner's terminal, and keeps running when the host agent (the daemon on each host) restarts.
 //!
-//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that may type. A *snapshot*
-//! redraws a viewer's whole screen; a *raw* viewer gets only the program's bytes, never a snapshot. An `index` is the position of a
-//! connection in `self.clients`.
+//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that is allowed to
+//! type. A *snapshot* redraws a viewer's whole screen; a *raw* viewer gets only the runner's output bytes, never a snapshot.
+//! `self.log` stores that output on disk. An `index` is the position of a connection in `self.clients`.
+//!
+//! A viewer can send an *input id*, which stays the same when it reconnects. The shim counts the bytes of input that it has
+//! accepted under each id, so that resent input is not typed twice.
 
 use prost::Message;
 use stratavore_proto::v1;
-use stratavore_screen::{Size, Text};
+use stratavore_screen::{ScreenText, Size};
 
 use super::serve::Shim;
 use super::viewer::{Client, Viewer};
 use super::wire::{self, PROTOCOL_MAX, PROTOCOL_MIN, kind};
 
-/// Longest viewer name kept: names are shown to others.
-const NAME_MAX: usize = 64;
+/// Viewer names are cut to this many characters, because they are shown to other users.
+const VIEWER_NAME_CHARS_MAX: usize = 64;
 
 impl Shim {
     /// Handles one frame from a connection.
-    pub(super) fn request(&mut self, index: usize, frame_kind: u8, body: &[u8]) {
-        if !self.clients[index].greeted && frame_kind != kind::HELLO {
-            self.clients[index].dead = true;
+    pub(super) fn handle_request(&mut self, index: usize, frame_kind: u8, body: &[u8]) {
+        if !self.clients[index].is_version_agreed && frame_kind != kind::HELLO {
+            self.clients[index].is_closed = true;
             return;
         }
         match frame_kind {
-            kind::HELLO => self.hello(index, body),
+            kind::HELLO => self.handle_hello(index, body),
             kind::WATCH => {
-                self.clients[index].watching = true;
+                // The connection becomes a *watcher*: a client to which `notify_watchers` sends the runner's status.
+                self.clients[index].is_subscribed = true;
                 self.notify_watchers();
             }
             kind::ATTACH => self.decode_then(index, body, Self::attach),
-            kind::INPUT => self.input(index, body),
-            kind::TYPED => self.typed(index, body),
+            kind::INPUT => self.handle_input(index, body),
+            // Input whose bytes are counted under the viewer's input id.
+            kind::COUNTED_INPUT => self.handle_counted_input(index, body),
             kind::RESIZE => self.decode_then(index, body, Self::resize),
-            kind::ANSWERED => self.decode_then(index, body, |shim, index, id| {
+            // The runner can send *queries* to its terminal, such as "where is the cursor?". The driver reports here that its own
+            // terminal has answered one.
+            kind::QUERY_ANSWERED => self.decode_then(index, body, |shim, index, query_id| {
                 if shim.check_driver(index) {
-                    shim.queries.answered(id);
+                    shim.queries.record_answered(query_id);
                 }
             }),
             kind::CLOSE_INPUT => self.close_input(index),
@@ -44,11 +51,12 @@ impl Shim {
                 shim.stop(stop.force, &stop.reason);
                 shim.reply_done(index);
             }),
-            kind::SCREEN => self.screen_text(index),
-            kind::TYPE => self.decode_then(index, body, Self::type_in),
-            kind::TYPE_ONCE => self.decode_then(index, body, Self::type_once),
-            kind::REAP => self.on_dismiss(index),
-            kind::LEASE => self.decode_then(index, body, Self::set_lease),
+            kind::GET_SCREEN_TEXT => self.send_screen_text(index),
+            // These two carry input from a client that is not attached. The second kind is safe to resend.
+            kind::SEND_INPUT => self.decode_then(index, body, Self::handle_send_input),
+            kind::SEND_INPUT_ONCE => self.decode_then(index, body, Self::handle_send_input_once),
+            kind::DISMISS => self.handle_dismiss(index),
+            kind::SET_LEASE => self.decode_then(index, body, Self::set_lease),
             unknown => self.clients[index]
                 .refuse("unknown_request", &format!("this shim does not know request {unknown}")),
         }
@@ -66,19 +74,20 @@ impl Shim {
         }
     }
 
-    fn hello(&mut self, index: usize, body: &[u8]) {
+    fn handle_hello(&mut self, index: usize, body: &[u8]) {
         let hello = wire::Hello::decode(body).unwrap_or_default();
         let protocol = hello.protocol_max.min(PROTOCOL_MAX);
         if protocol < hello.protocol_min || protocol < PROTOCOL_MIN {
             let message = format!("this shim speaks protocol {PROTOCOL_MIN} to {PROTOCOL_MAX}");
             return self.clients[index].refuse("protocol", &message);
         }
-        self.clients[index].greeted = true;
-        let viewers = self.clients.iter().filter(|client| client.viewer.is_some()).count();
-        self.state.refresh(self.log.end(), viewers);
+        self.clients[index].is_version_agreed = true;
+        let viewer_count = self.clients.iter().filter(|client| client.viewer.is_some()).count();
+        self.state.update_counters(self.log.end_offset(), viewer_count);
         let welcome = wire::Welcome {
             protocol,
             status: Some(self.state.record().clone()),
+            // See `set_lease`.
             lease: Some(self.deadline.lease()),
         };
         self.clients[index].push(wire::frame(kind::WELCOME, &welcome));
@@ -90,43 +99,48 @@ impl Shim {
 
     /// Makes the connection a viewer. A new driver's window size is applied first, so that its snapshot already has that size.
     fn attach(&mut self, index: usize, attach: wire::Attach) {
-        let open = attach.open.unwrap_or_default();
-        let name: String = attach.viewer.chars().filter(|c| !c.is_control()).take(NAME_MAX).collect();
+        let options = attach.open.unwrap_or_default();
+        let name: String =
+            attach.viewer.chars().filter(|c| !c.is_control()).take(VIEWER_NAME_CHARS_MAX).collect();
         if self.clients[index].viewer.is_some() {
             return self.clients[index].refuse("bad_request", "this connection is attached already");
         }
-        // A viewer whose input id is known is reconnecting. It drives again, unless another viewer has become the driver since.
-        let is_reconnecting = self.taken.of(&open.input_id).is_some();
-        let is_free =
-            self.driver.is_none() || (is_reconnecting && self.driver_input() == Some(&open.input_id));
-        let is_driver = !open.observe && (is_free || (open.steal && !is_reconnecting));
-        if !open.observe && !is_driver && !is_reconnecting {
+        // A viewer with `observe` never drives, and a new viewer with `steal` takes the role from the current driver. A viewer
+        // whose input id is known is reconnecting. It becomes the driver again, unless another viewer has taken that role.
+        let is_reconnecting = self.accepted_input.count_of(&options.input_id).is_some();
+        let is_driver_role_free =
+            self.driver.is_none() || (is_reconnecting && self.driver_input_id() == Some(&options.input_id));
+        let is_driver = !options.observe && (is_driver_role_free || (options.steal && !is_reconnecting));
+        if !options.observe && !is_driver && !is_reconnecting {
             let message = format!("{} drives this runner; observe it, or take over", self.driver_name());
             return self.clients[index].refuse("driver_taken", &message);
         }
-        let taken = if open.observe { None } else { self.count_input(index, &open.input_id) };
+        let accepted_input_bytes =
+            if options.observe { None } else { self.start_counting_input(index, &options.input_id) };
         let id = self.clients[index].id;
-        self.clients[index].viewer = Some(self.viewer(&open, name));
-        self.clients[index].answers_queries = open.answers;
-        self.clients[index].wants_scrollback = open.scrollback;
+        self.clients[index].viewer = Some(self.new_viewer(&options, name));
+        self.clients[index].answers_queries = options.answers;
+        self.clients[index].wants_scrollback = options.scrollback;
         if is_driver {
             self.driver = Some(id);
-            if let Some(size) = open.size {
+            if let Some(size) = options.size {
                 self.set_size(Size::clamped(size.rows, size.cols));
             }
         }
         let ready = v1::AttachReady {
+            // The epoch identifies this start of the runner.
             epoch: self.state.record().observation.as_ref().and_then(|observation| observation.epoch),
             driver: is_driver,
-            size: self.screen.as_ref().map(|screen| wire::size(screen.size())),
+            size: self.screen.as_ref().map(|screen| wire::size_to_proto(screen.size())),
             tty: self.screen.is_some(),
             driver_name: self.driver_name(),
-            taken,
+            taken: accepted_input_bytes,
         };
-        self.clients[index].push(wire::frame(kind::READY, &ready));
-        if open.raw && open.from_offset.is_none() {
-            // Sends the current offset: a viewer that loses its connection before any output resumes from here.
-            self.clients[index].push(wire::output_frame(self.log.end(), wire::Stream::Out, &[]));
+        self.clients[index].push(wire::frame(kind::ATTACHED, &ready));
+        if options.raw && options.from_offset.is_none() {
+            // An empty output frame tells the viewer the current offset in the output. The viewer needs that offset to resume
+            // if it loses its connection before any output arrives.
+            self.clients[index].push(wire::output_frame(self.log.end_offset(), wire::Stream::Out, &[]));
         }
         if is_driver {
             self.announce_driver(Some(index));
@@ -134,12 +148,19 @@ impl Shim {
         self.notify_watchers();
     }
 
-    fn viewer(&self, open: &v1::AttachOpen, name: String) -> Viewer {
-        let (end, tty) = (self.log.end(), self.screen.is_some());
-        let from_log = |from| Viewer::from_log(name.clone(), open.raw || !tty, &self.log_dir, from);
-        match open.from_offset {
-            Some(from) if from <= end && (from >= self.log.oldest() || open.raw || !tty) => from_log(from),
-            _ if open.raw || !tty => from_log(end),
+    /// Creates a viewer. It starts at the requested offset in the stored output, if that is possible. Otherwise it starts with a
+    /// snapshot, or at the end of the output if the viewer is raw or the runner has no terminal.
+    fn new_viewer(&self, options: &v1::AttachOpen, name: String) -> Viewer {
+        let (log_end, has_terminal) = (self.log.end_offset(), self.screen.is_some());
+        let from_log =
+            |from| Viewer::from_log(name.clone(), options.raw || !has_terminal, &self.log_dir, from);
+        match options.from_offset {
+            Some(from)
+                if from <= log_end && (from >= self.log.oldest_offset() || options.raw || !has_terminal) =>
+            {
+                from_log(from)
+            }
+            _ if options.raw || !has_terminal => from_log(log_end),
             _ => Viewer::from_snapshot(name),
         }
     }
@@ -150,7 +171,8 @@ impl Shim {
         }
     }
 
-    /// Whether the connection is the driver, which alone may type and resize. Any other viewer is sent the name of the driver.
+    /// Returns whether the connection is the driver, which alone is allowed to type and resize. If it is not, this also sends
+    /// it the name of the driver.
     pub(super) fn check_driver(&mut self, index: usize) -> bool {
         let is_driver = self.driver == Some(self.clients[index].id);
         if !is_driver {
@@ -167,7 +189,8 @@ impl Shim {
         self.set_driver(Some(self.clients[index].id));
     }
 
-    /// Makes one connection the driver, or none. The size stays until the new driver sets another.
+    /// Makes the client with the id `driver` the driver; `None` leaves the runner without one. The terminal keeps its size
+    /// until a new driver resizes it.
     pub(super) fn set_driver(&mut self, driver: Option<u64>) {
         if self.driver != driver {
             self.driver = driver;
@@ -178,7 +201,7 @@ impl Shim {
     fn announce_driver(&mut self, except: Option<usize>) {
         for index in (0..self.clients.len()).filter(|index| Some(*index) != except) {
             if self.clients[index].viewer.is_some() {
-                // The replaced driver first learns how much of its input has arrived.
+                // A viewer that has just lost the driver role must first be told how much of its input was accepted.
                 self.send_input_count(index);
                 let frame = self.driver_frame(index);
                 self.clients[index].push(frame);
@@ -195,8 +218,8 @@ impl Shim {
         self.clients.iter().find(|client| Some(client.id) == self.driver)
     }
 
-    fn driver_input(&self) -> Option<&String> {
-        self.driver_client()?.input.as_ref().map(|input| &input.id)
+    fn driver_input_id(&self) -> Option<&String> {
+        self.driver_client()?.counted_input.as_ref().map(|input| &input.id)
     }
 
     pub(super) fn driver_name(&self) -> String {
@@ -212,39 +235,42 @@ impl Shim {
         }
         screen.resize(size);
         self.program.resize(size);
-        self.log.resize(size.rows, size.cols);
+        self.log.record_resize(size.rows, size.cols);
         let driver = self.driver;
         for client in self.clients.iter_mut().filter(|client| Some(client.id) != driver) {
-            client.refresh();
+            client.schedule_snapshot();
         }
     }
 
-    fn screen_text(&mut self, index: usize) {
+    fn send_screen_text(&mut self, index: usize) {
         let Some(screen) = &self.screen else {
             return self.clients[index].refuse("no_terminal", "this runner has pipes, not a terminal");
         };
-        let Text { rows, cursor, cursor_hidden, alternate, title } = screen.text();
+        let ScreenText { rows, cursor, cursor_hidden, alternate, title } = screen.text();
         let (size, cursor_row, cursor_col) =
-            (Some(wire::size(screen.size())), cursor.row.into(), cursor.col.into());
+            (Some(wire::size_to_proto(screen.size())), cursor.row.into(), cursor.col.into());
         let text =
             v1::GetScreenResponse { rows, size, cursor_row, cursor_col, alternate, title, cursor_hidden };
         self.clients[index].push(wire::frame(kind::SCREEN_TEXT, &text));
     }
 
-    /// Handles the agent's request to exit, which comes when the cluster has acknowledged the runner's end.
-    fn on_dismiss(&mut self, index: usize) {
-        if self.finished {
+    /// Handles the host agent's request that the shim exit. The request comes once the cluster has acknowledged that the runner
+    /// has ended.
+    fn handle_dismiss(&mut self, index: usize) {
+        if self.has_runner_ended {
             self.reply_done(index);
             self.dismissed = true;
-            self.linger();
+            // The shim exits after a short delay, in which slow viewers can read the remaining output.
+            self.start_lingering();
         } else {
             self.clients[index].refuse("running", "the command has not ended");
         }
     }
 
-    fn set_lease(&mut self, index: usize, to: wire::SetLease) {
-        let frame = match self.deadline.set(to) {
-            Ok(()) => wire::frame(kind::LEASED, &self.deadline.lease()),
+    /// Sets the *lease*: the deadline by which the runner must be stopped if its host loses contact with the cluster.
+    fn set_lease(&mut self, index: usize, request: wire::SetLease) {
+        let frame = match self.deadline.set(request) {
+            Ok(()) => wire::frame(kind::CURRENT_LEASE, &self.deadline.lease()),
             Err(error) => return self.clients[index].refuse("no_timer", &error.to_string()),
         };
         self.clients[index].push(frame);

@@ -1,17 +1,21 @@
-//! The event loop of a running *shim*, the process that owns one runner's terminal and outlives the agent. It is one thread around one
-//! `poll`, and allocates almost nothing while idle.
+//! The event loop of a *shim*. A *runner* is one command that the cluster runs, and its shim is the process that owns its
+//! terminal. The shim keeps running when the *host agent*, this machine's daemon, restarts. The loop has one thread and one
+//! `poll` call, and allocates almost nothing while idle. After the runner has ended, the shim stays until the host agent
+//! *dismisses* it (tells it to exit).
 //!
-//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that may type. The *stop
-//! sequence* sends SIGINT, SIGTERM and SIGKILL in turn. The *fence* keeps the runner's processes together. It is a cgroup, called the
-//! *leaf*, or a PID namespace whose pid 1 is our own *init* process. After the runner has ended, the shim stays until the agent
-//! *dismisses* it.
+//! A *client* is a connection to the shim's socket. A client that is attached to the terminal is a *viewer*, and a client that
+//! has subscribed to the runner's status is a *watcher*.
+//!
+//! The *fence* is the means by which all of the runner's processes can be found and killed. It is either a cgroup, called the
+//! *leaf*, or a PID namespace. Pid 1 of such a namespace is the *init process*, which the shim starts. The *stop sequence* sends
+//! SIGINT, SIGTERM and SIGKILL in turn.
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use rustix::process::Signal;
-use stratavore_proto::typed::Taken;
+use stratavore_proto::typed::AcceptedInput;
 use stratavore_screen::Screen;
 
 use super::deadline::{self, Deadline};
@@ -26,54 +30,57 @@ use super::log::{kind as log_kind, wall_ms};
 use super::program::Program;
 use super::queries::Queries;
 use super::signals::next_signal;
-use super::state::{Outcome, State};
+use super::state::{Outcome, RunnerReport};
 use super::stop_sequence::{StopAction, StopSequence};
 use super::viewer::Client;
 use super::wire::{CHUNK_BYTES_MAX, Stream};
 use crate::clock::boottime_ms;
 
-/// The delay between a shim's start, or a viewer's departure, and the release of unneeded code pages. Short commands have ended by
-/// then, and a viewer may come back immediately.
+/// How long a shim waits, after it starts or a viewer leaves, before it releases the memory pages that hold its own code. The
+/// delay avoids that work when the command is short, or when the viewer comes back immediately.
 pub(super) const IDLE_CLEANUP_MS: u64 = 500;
 
-/// After the shim is dismissed, lagging viewers get this long to read the remaining output. Slower ones get it from the log.
+/// After the shim is dismissed, lagging viewers get this long to read the remaining output. Slower viewers can get it from the
+/// output log on disk.
 const LINGER_MS: u64 = 10_000;
 
 /// A running shim.
 pub(super) struct Shim {
+    /// The runner's command as a running process, with its terminal or pipes.
     pub(super) program: Program,
     pub(super) fence: Fence,
     /// A terminal emulator that keeps a copy of the program's screen.
     pub(super) screen: Option<Screen>,
-    /// Orders the answers to the program's terminal queries, such as the one for the cursor position.
+    /// The program's queries to the terminal, such as "where is the cursor?". They must be answered in the order they were asked.
     pub(super) queries: Queries,
+    /// Writes the program's output to disk.
     pub(super) log: LogWriter,
     pub(super) log_dir: PathBuf,
+    /// The file that records how the runner ended, for the host agent to read.
     pub(super) exit_file: ExitFile,
-    pub(super) state: State,
+    /// The runner's status, which is sent to the watchers.
+    pub(super) state: RunnerReport,
     pub(super) stop_sequence: StopSequence,
-    /// When the runner must be stopped if its host has no more contact with the cluster.
+    /// The time at which the runner must be stopped if its host loses contact with the cluster.
     pub(super) deadline: Deadline,
     pub(super) clients: Vec<Client>,
-    /// The client id of the driver.
+    /// The client id of the one viewer that is allowed to type.
     pub(super) driver: Option<u64>,
-    /// For each input id, how many bytes the program has been given, so that resent input is not typed twice.
-    pub(super) taken: Taken,
-    /// The id for the next client.
-    pub(super) next_client: u64,
-    command_ended: Option<ProcessExit>,
-    /// Whether all of the runner's processes have exited.
-    tree_gone: bool,
+    /// How many bytes of input have been accepted from each sender, so that resent input is not typed twice.
+    pub(super) accepted_input: AcceptedInput,
+    pub(super) next_client_id: u64,
+    command_exit: Option<ProcessExit>,
+    all_processes_exited: bool,
     /// Whether the runner has ended and its exit has been recorded.
-    pub(super) finished: bool,
+    pub(super) has_runner_ended: bool,
     pub(super) dismissed: bool,
-    /// Whether the machine is shutting down.
-    shutdown: bool,
-    /// When a dismissed shim stops waiting for its viewers.
+    is_host_shutting_down: bool,
+    /// The time at which a dismissed shim stops waiting for its viewers.
     pub(super) linger_until: u64,
-    /// When the unneeded code pages are released, and the shim's fallback socket is created.
+    /// The time at which the shim releases the memory pages that hold its code (see [`IDLE_CLEANUP_MS`]). It then also opens a
+    /// second socket, in case the first is deleted.
     pub(super) idle_cleanup_at: Option<u64>,
-    buffer: Vec<u8>,
+    output_buffer: Vec<u8>,
 }
 
 /// The arguments of [`Shim::new`].
@@ -85,7 +92,7 @@ pub(super) struct ShimParts {
     pub(super) log: LogWriter,
     pub(super) log_dir: PathBuf,
     pub(super) exit_file: ExitFile,
-    pub(super) state: State,
+    pub(super) state: RunnerReport,
     pub(super) kill_grace_ms: u64,
     pub(super) deadline: Deadline,
 }
@@ -117,26 +124,27 @@ impl Shim {
             deadline,
             clients: Vec::new(),
             driver: None,
-            taken: Taken::default(),
-            next_client: 1,
-            command_ended: None,
-            tree_gone: false,
-            finished: false,
+            accepted_input: AcceptedInput::default(),
+            next_client_id: 1,
+            command_exit: None,
+            all_processes_exited: false,
+            has_runner_ended: false,
             dismissed: false,
-            shutdown: false,
+            is_host_shutting_down: false,
             linger_until: 0,
             idle_cleanup_at: Some(boottime_ms() + IDLE_CLEANUP_MS),
-            buffer: vec![0; CHUNK_BYTES_MAX],
+            output_buffer: vec![0; CHUNK_BYTES_MAX],
         }
     }
 
-    /// Runs the loop until the shim may exit.
+    /// Runs the loop until the shim can exit.
     ///
     /// # Errors
     /// Only when `poll` itself fails.
     pub(super) fn run(&mut self, signals: &OwnedFd, mut listeners: Listeners) -> io::Result<()> {
-        // A command that ended before the first poll has left its SIGCHLD in `signals` already.
-        while !self.is_over() {
+        // The exit of a command that ended before the first poll is not missed: its SIGCHLD is waiting in the signalfd
+        // `signals`.
+        while !self.can_exit() {
             let ready = self.wait(signals, &listeners)?;
             for stream in &ready.outputs {
                 self.read_output(*stream);
@@ -147,28 +155,30 @@ impl Shim {
             if ready.signals {
                 self.handle_signals(signals);
             }
-            if ready.init {
+            if ready.exit_report {
+                // The init process has reported the command's exit status.
                 self.read_init_report();
             }
-            for (at, readable, writable) in ready.clients {
-                self.serve_client(at, readable, writable);
+            for (index, readable, writable) in ready.clients {
+                self.serve_client(index, readable, writable);
             }
-            if ready.accept {
+            if ready.new_client {
                 self.accept(&listeners);
             }
             if let Some(step) = self.stop_sequence.tick(boottime_ms()) {
-                self.step(step);
+                self.run_stop_step(step);
             }
-            if let Some(force) = self.deadline.due() {
-                self.stop(force, deadline::REASON);
+            // The deadline has two steps: first a graceful stop, and later SIGKILL.
+            if let Some(must_kill) = self.deadline.take_due_step() {
+                self.stop(must_kill, deadline::REASON);
             }
             self.serve_viewers();
             self.drop_closed_clients();
             self.answer_queries();
             if self.idle_cleanup_at.is_some_and(|at| boottime_ms() >= at) {
                 self.idle_cleanup_at = None;
-                // The fallback socket, in case a logout deletes the first one.
-                listeners.open_second();
+                // A user's logout might delete the directory of the shim's main socket, so listen on a fallback socket too.
+                listeners.open_fallback();
                 release_code_pages();
             }
         }
@@ -176,40 +186,39 @@ impl Shim {
         Ok(())
     }
 
-    /// Whether the shim may exit: it was dismissed, and no viewer is still waiting for output. When the machine shuts down it does not
-    /// wait to be dismissed; the agent finds the exit record after the next boot.
-    fn is_over(&self) -> bool {
-        let may_exit = self.dismissed || (self.shutdown && self.finished);
-        may_exit
-            && (boottime_ms() >= self.linger_until || !self.clients.iter().any(Client::has_unsent_output))
+    /// Whether the shim was dismissed, and its viewers have received all output or have run out of time. During a shutdown of the
+    /// machine, the shim does not wait to be dismissed, because the host agent reads the exit file after the next boot.
+    fn can_exit(&self) -> bool {
+        let is_done = self.dismissed || (self.is_host_shutting_down && self.has_runner_ended);
+        is_done && (boottime_ms() >= self.linger_until || !self.clients.iter().any(Client::has_unsent_output))
     }
 
-    /// Begins the wait for viewers that are behind.
-    pub(super) fn linger(&mut self) {
+    /// Starts the period of [`LINGER_MS`] in which lagging viewers can read the remaining output.
+    pub(super) fn start_lingering(&mut self) {
         self.linger_until = boottime_ms() + LINGER_MS;
     }
 
     /// Reads the program's output once and publishes it. Returns the number of bytes.
     fn read_output(&mut self, stream: Stream) -> usize {
-        let mut buffer = std::mem::take(&mut self.buffer);
+        let mut buffer = std::mem::take(&mut self.output_buffer);
         let read = self.program.read(stream, &mut buffer);
         if read > 0 {
             self.publish(stream, &buffer[..read]);
         }
-        self.buffer = buffer;
+        self.output_buffer = buffer;
         read
     }
 
-    /// Passes output to the viewers, the log and the emulated screen. The viewers come first, so that they wait for neither of the
-    /// others.
+    /// Passes output to the viewers, the log and the emulated screen. The viewers come first, so that the log and the screen do
+    /// not delay them.
     fn publish(&mut self, stream: Stream, data: &[u8]) {
-        let offset = self.log.end();
+        let offset = self.log.end_offset();
         let has_screen = self.screen.is_some();
         for client in &mut self.clients {
-            client.output(offset, stream, data, &self.log_dir, has_screen);
+            client.push_output(offset, stream, data, &self.log_dir, has_screen);
             client.flush();
         }
-        self.log.output(if stream == Stream::Err { log_kind::ERR } else { log_kind::OUT }, data);
+        self.log.record_output(if stream == Stream::Err { log_kind::ERR } else { log_kind::OUT }, data);
         if let Some(screen) = &mut self.screen {
             screen.feed(data);
             self.queries.push(screen.take_replies());
@@ -219,8 +228,8 @@ impl Shim {
     fn handle_signals(&mut self, signals: &OwnedFd) {
         while let Some(number) = next_signal(signals) {
             if number == Signal::TERM.as_raw() {
-                // The host is shutting down and signals every process: neither the command nor a user requested this end.
-                self.shutdown = true;
+                // SIGTERM means that the host is shutting down, since a shutdown sends it to every process.
+                self.is_host_shutting_down = true;
                 let force = false;
                 self.stop(force, "host_shutdown");
             }
@@ -231,16 +240,17 @@ impl Shim {
     /// Reaps every child that has ended: the command, and any orphaned descendants.
     fn reap(&mut self) {
         loop {
-            match fork::wait() {
-                WaitResult::Ended(pid, ended) if pid == self.program.child_pid => {
-                    // An init reports the command's exit itself. If there is no report, the init was killed, and the command with it.
+            match fork::try_reap_child() {
+                WaitResult::Ended(pid, exit) if pid == self.program.child_pid => {
+                    // With a PID namespace, this child is the init process, which reports the command's exit status. If there is
+                    // no report, the init process was killed together with the command, so its own exit status is used.
                     self.read_init_report();
-                    self.command_ended = self.command_ended.or(Some(ended));
+                    self.command_exit = self.command_exit.or(Some(exit));
                 }
                 WaitResult::Ended(..) => {}
-                WaitResult::Nothing => break,
+                WaitResult::NoneExited => break,
                 WaitResult::NoChildren => {
-                    self.tree_gone = true;
+                    self.all_processes_exited = true;
                     break;
                 }
             }
@@ -248,15 +258,16 @@ impl Shim {
         self.after_reaping();
     }
 
-    /// If the command has ended, finishes the runner, or begins to stop the processes that the command has left behind.
+    /// Does nothing until the command has ended. Then it finishes the runner if no process is left, and otherwise begins to stop
+    /// the remaining processes.
     fn after_reaping(&mut self) {
-        if self.finished || self.command_ended.is_none() {
+        if self.has_runner_ended || self.command_exit.is_none() {
             return;
         }
-        if self.tree_gone {
+        if self.all_processes_exited {
             self.finish(Vec::new());
-        } else if let Some(step) = self.stop_sequence.sweep(boottime_ms()) {
-            self.step(step);
+        } else if let Some(step) = self.stop_sequence.stop_leftover_processes(boottime_ms()) {
+            self.run_stop_step(step);
         }
     }
 
@@ -266,27 +277,28 @@ impl Shim {
         let mut bytes = [0; 64];
         let read = rustix::io::read(report, &mut bytes).unwrap_or(0);
         self.program.init_report = None;
-        self.command_ended = self.command_ended.or_else(|| ProcessExit::from_report(&bytes[..read]));
+        self.command_exit = self.command_exit.or_else(|| ProcessExit::decode(&bytes[..read]));
         self.after_reaping();
     }
 
-    /// Starts or escalates the stop sequence.
+    /// Starts or escalates the stop sequence. With `force`, it goes straight to SIGKILL.
     pub(super) fn stop(&mut self, force: bool, reason: &str) {
-        if self.finished {
+        if self.has_runner_ended {
             return;
         }
         let step = self.stop_sequence.stop(boottime_ms(), force);
-        self.state.stopping(reason);
+        self.state.mark_stopping(reason);
         self.notify_watchers();
         if let Some(step) = step {
-            self.step(step);
+            self.run_stop_step(step);
         }
     }
 
     /// Executes one step of the stop sequence.
-    pub(super) fn step(&mut self, step: StopAction) {
+    pub(super) fn run_stop_step(&mut self, step: StopAction) {
         if let Some(leaf) = &self.fence.leaf {
-            // Frozen processes see no signal but KILL (rule P11 in docs/protocol.md).
+            // The cgroup of a paused runner is frozen, and frozen processes react only to SIGKILL
+            // (rule P11 in docs/protocol.md).
             leaf.thaw();
         }
         match step {
@@ -295,17 +307,17 @@ impl Shim {
                 let all = self.processes();
                 descendants::signal_all(&all, Signal::TERM);
                 if self.program.is_tty() {
-                    // Interactive shells ignore TERM; their terminal going away is what ends them.
+                    // Interactive shells ignore SIGTERM, but exit on SIGHUP.
                     descendants::signal_all(&all, Signal::HUP);
                 }
-                // A suspended process would handle neither signal.
+                // A suspended process handles these signals only after it is continued.
                 descendants::signal_all(&all, Signal::CONT);
             }
             StopAction::Kill => {
                 if let Some(leaf) = &self.fence.leaf {
                     leaf.kill();
                 }
-                if self.program.kind == Kind::PidNamespace {
+                if self.program.fence_kind == Kind::PidNamespace {
                     descendants::signal_all(&[self.program.child_pid.as_raw_pid()], Signal::KILL);
                 }
                 descendants::signal_all(&self.processes(), Signal::KILL);
@@ -314,44 +326,49 @@ impl Shim {
         }
     }
 
-    /// All current processes of the runner. An init is not signalled: it ends with its last process.
+    /// The pids of the runner's current processes. The init process is left out, because it exits by itself once the others have
+    /// exited.
     fn processes(&self) -> Vec<i32> {
         let mut all = descendants::descendants(rustix::process::getpid().as_raw_pid());
-        all.extend(self.fence.leaf.iter().flat_map(|leaf| leaf.processes()));
+        all.extend(self.fence.leaf.iter().flat_map(|leaf| leaf.process_ids()));
         all.sort_unstable();
         all.dedup();
-        if self.program.kind == Kind::PidNamespace {
+        if self.program.fence_kind == Kind::PidNamespace {
             all.retain(|pid| *pid != self.program.child_pid.as_raw_pid());
         }
         all
     }
 
-    /// Ends the runner once its processes have exited, except for the unkillable `leftovers`: drains the last output, writes the exit
-    /// record, and notifies the clients.
+    /// Ends the runner: drains the last output, writes the exit file, and notifies the clients. All of the runner's processes
+    /// must have exited, except those that could not be killed, which `leftovers` describes.
     fn finish(&mut self, leftovers: Vec<String>) {
-        self.stop_sequence.done();
+        self.stop_sequence.mark_done();
         self.deadline.disarm();
+        // With the shim's handle to the terminal's slave side closed, reading reaches end of file after the last output.
         self.program.close_slave();
         for stream in [Stream::Out, Stream::Err] {
             while self.read_output(stream) > 0 {}
         }
-        self.log.end_of_output();
-        self.finished = true;
+        self.log.record_end();
+        self.has_runner_ended = true;
+        // A SIGKILL that no stop request explains is a sign of the kernel's OOM killer.
+        let got_unexpected_sigkill =
+            self.command_exit.is_some_and(|exit| exit.was_killed()) && !self.state.is_stop_requested();
         let outcome = Outcome {
-            ended: self.command_ended,
-            oom_killed: self.fence.oom_killed(
-                self.command_ended.is_some_and(|ended| ended.was_killed()) && !self.state.was_stopped(),
-            ),
+            process_exit: self.command_exit,
+            oom_killed: self.fence.oom_killed(got_unexpected_sigkill),
             leftovers,
-            dropped_bytes: self.log.dropped(),
+            dropped_bytes: self.log.dropped_bytes(),
         };
-        self.state.ended(outcome, self.log.end(), wall_ms());
-        // The file's disk block was allocated in advance, so only a device error can fail this. The record then exists only in memory.
+        self.state.mark_ended(outcome, self.log.end_offset(), wall_ms());
+        // The file's disk block was allocated in advance, so this write fails only on a device error. The exit is then recorded
+        // only in memory.
         drop(self.exit_file.write(self.state.record()));
         self.notify_watchers();
         self.flush_all();
         self.fence.remove();
-        // The sync comes after the notifications, to keep them fast. It still completes before this process can be dismissed.
+        // Sync last, so that the notifications do not wait for the disk. The shim cannot exit before the file is durable,
+        // because the loop handles a dismissal only after this function returns.
         drop(self.exit_file.sync());
     }
 }

@@ -1,33 +1,36 @@
-//! The sequence of signals that stops a runner, as a pure state machine: SIGINT, SIGTERM and SIGKILL, with a grace period between them.
-//! It ends when no process of the runner's process tree remains, or at a timeout. Times are passed in as milliseconds of a clock that
-//! keeps counting during suspend.
+//! The sequence of signals that stops a runner (a command that the cluster runs, with all its child processes): SIGINT, SIGTERM
+//! and SIGKILL, with a grace period after each of the first two. The sequence ends when no process of the runner's process tree
+//! remains, or at a timeout.
+//!
+//! This is a state machine without I/O: the caller sends the signals and passes in the time. Times are milliseconds on a clock
+//! that keeps counting while the machine is suspended.
 
 /// The time between SIGINT and SIGTERM, in which a program can save its work as it does on Ctrl-C.
 pub(super) const INTERRUPT_GRACE_MS: u64 = 500;
 
-/// SIGKILL is repeated this often: a process may have been forked between two scans of the tree.
+/// The interval at which SIGKILL is repeated. One round can miss a process that was forked after the tree was listed.
 pub(super) const KILL_REPEAT_MS: u64 = 20;
 
 /// A process that survives SIGKILL for this long (in uninterruptible sleep) is reported as unkillable.
 pub(super) const KILL_TIMEOUT_MS: u64 = 5000;
 
-/// What to do now.
+/// What the caller must do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopAction {
-    /// SIGINT to the foreground process group.
+    /// Send SIGINT to the foreground process group.
     Interrupt,
-    /// SIGTERM to the whole tree.
+    /// Send SIGTERM to the whole process tree.
     Terminate,
-    /// SIGKILL to the whole tree.
+    /// Send SIGKILL to the whole process tree.
     Kill,
     /// Stop trying, and report the surviving processes.
     GiveUp,
 }
 
-/// The signal that was sent last. `until` is the end of its grace period.
+/// How far the sequence has come. `until` is the end of the grace period after the last signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopStage {
-    Idle,
+    NotStarted,
     Interrupted {
         until: u64,
     },
@@ -37,7 +40,7 @@ enum StopStage {
     Killing {
         /// When the first SIGKILL was sent.
         since: u64,
-        /// When the next one is due.
+        /// When the next SIGKILL is due.
         next: u64,
     },
     /// All processes have exited, or the timeout has passed.
@@ -55,7 +58,7 @@ impl StopSequence {
     /// A sequence that has not begun. `kill_grace_ms` is the time between SIGTERM and SIGKILL.
     #[must_use]
     pub const fn new(kill_grace_ms: u64) -> Self {
-        Self { stage: StopStage::Idle, kill_grace_ms }
+        Self { stage: StopStage::NotStarted, kill_grace_ms }
     }
 
     /// Requests a stop; `force` goes straight to SIGKILL. A repeated request changes nothing unless it adds `force`.
@@ -63,7 +66,7 @@ impl StopSequence {
         match (self.stage, force) {
             (StopStage::Killing { .. } | StopStage::Done, _) => None,
             (_, true) => Some(self.kill(now)),
-            (StopStage::Idle, false) => {
+            (StopStage::NotStarted, false) => {
                 self.stage = StopStage::Interrupted { until: now + INTERRUPT_GRACE_MS };
                 Some(StopAction::Interrupt)
             }
@@ -71,10 +74,11 @@ impl StopSequence {
         }
     }
 
-    /// Stops the processes that a command has left behind when it exited, beginning with SIGTERM (rule P15 in docs/protocol.md).
-    pub const fn sweep(&mut self, now: u64) -> Option<StopAction> {
+    /// Call this when the runner's main process has exited. Stops the remaining processes, beginning with SIGTERM (rule P15 in
+    /// docs/protocol.md).
+    pub const fn stop_leftover_processes(&mut self, now: u64) -> Option<StopAction> {
         match self.stage {
-            StopStage::Idle | StopStage::Interrupted { .. } => Some(self.terminate(now)),
+            StopStage::NotStarted | StopStage::Interrupted { .. } => Some(self.terminate(now)),
             _ => None,
         }
     }
@@ -97,7 +101,7 @@ impl StopSequence {
     }
 
     /// Ends the sequence, because all processes have exited.
-    pub const fn done(&mut self) {
+    pub const fn mark_done(&mut self) {
         self.stage = StopStage::Done;
     }
 
@@ -105,7 +109,7 @@ impl StopSequence {
     #[must_use]
     pub const fn deadline(&self) -> Option<u64> {
         match self.stage {
-            StopStage::Idle | StopStage::Done => None,
+            StopStage::NotStarted | StopStage::Done => None,
             StopStage::Interrupted { until } | StopStage::Terminated { until } => Some(until),
             StopStage::Killing { next, .. } => Some(next),
         }
@@ -130,35 +134,35 @@ mod tests {
     const GENTLE: bool = false;
 
     /// Ticks at every deadline until the sequence ends, and returns each action with its time.
-    fn run(stop_sequence: &mut StopSequence, mut now: u64) -> Vec<(u64, StopAction)> {
-        let mut steps = Vec::new();
-        while let Some(at) = stop_sequence.deadline() {
-            now = now.max(at);
-            steps.extend(stop_sequence.tick(now).map(|step| (now, step)));
+    fn run_to_end(stop_sequence: &mut StopSequence, mut now: u64) -> Vec<(u64, StopAction)> {
+        let mut actions = Vec::new();
+        while let Some(deadline) = stop_sequence.deadline() {
+            now = now.max(deadline);
+            actions.extend(stop_sequence.tick(now).map(|action| (now, action)));
         }
-        steps
+        actions
     }
 
     #[test]
     fn a_stop_sends_each_signal_after_its_grace_period() {
         let mut stop_sequence = StopSequence::new(3000);
         assert_eq!(stop_sequence.stop(100, GENTLE), Some(StopAction::Interrupt));
-        assert_eq!(stop_sequence.stop(101, GENTLE), None, "asking twice is asking once");
-        let steps = run(&mut stop_sequence, 100);
-        assert_eq!(steps[0], (600, StopAction::Terminate));
-        assert_eq!(steps[1], (3600, StopAction::Kill));
-        assert_eq!(steps.last(), Some(&(3600 + KILL_TIMEOUT_MS, StopAction::GiveUp)));
-        assert!(steps[1..steps.len() - 1].iter().all(|(_, step)| *step == StopAction::Kill));
+        assert_eq!(stop_sequence.stop(101, GENTLE), None, "a second request changes nothing");
+        let actions = run_to_end(&mut stop_sequence, 100);
+        assert_eq!(actions[0], (600, StopAction::Terminate));
+        assert_eq!(actions[1], (3600, StopAction::Kill));
+        assert_eq!(actions.last(), Some(&(3600 + KILL_TIMEOUT_MS, StopAction::GiveUp)));
+        assert!(actions[1..actions.len() - 1].iter().all(|(_, action)| *action == StopAction::Kill));
     }
 
     #[test]
     fn force_kills_at_once_from_any_stage() {
-        for early in [0, 100, 700] {
+        for now in [0, 100, 700] {
             let mut stop_sequence = StopSequence::new(3000);
             stop_sequence.stop(0, GENTLE);
-            stop_sequence.tick(early);
-            assert_eq!(stop_sequence.stop(early, FORCE), Some(StopAction::Kill));
-            assert_eq!(stop_sequence.stop(early, FORCE), None);
+            stop_sequence.tick(now);
+            assert_eq!(stop_sequence.stop(now, FORCE), Some(StopAction::Kill));
+            assert_eq!(stop_sequence.stop(now, FORCE), None);
         }
         assert_eq!(StopSequence::new(3000).stop(5, FORCE), Some(StopAction::Kill));
     }
@@ -168,7 +172,7 @@ mod tests {
         let mut stop_sequence = StopSequence::new(50);
         stop_sequence.stop(0, GENTLE);
         stop_sequence.tick(600);
-        stop_sequence.done();
+        stop_sequence.mark_done();
         assert_eq!(
             (stop_sequence.deadline(), stop_sequence.tick(99_999), stop_sequence.stop(99_999, FORCE)),
             (None, None, None)
@@ -176,10 +180,10 @@ mod tests {
     }
 
     #[test]
-    fn processes_left_by_a_command_get_term_first() {
+    fn leftover_processes_get_sigterm_first() {
         let mut stop_sequence = StopSequence::new(50);
-        assert_eq!(stop_sequence.sweep(10), Some(StopAction::Terminate));
-        assert_eq!(stop_sequence.sweep(11), None);
-        assert_eq!(run(&mut stop_sequence, 10)[0], (60, StopAction::Kill));
+        assert_eq!(stop_sequence.stop_leftover_processes(10), Some(StopAction::Terminate));
+        assert_eq!(stop_sequence.stop_leftover_processes(11), None);
+        assert_eq!(run_to_end(&mut stop_sequence, 10)[0], (60, StopAction::Kill));
     }
 }

@@ -1,5 +1,7 @@
-//! The `poll` call in the event loop of a *shim*, the process that owns one runner's terminal: which descriptors it waits for, and for
-//! how long.
+//! The `poll` call in a shim's event loop: which descriptors it waits for, and for how long.
+//!
+//! A *runner* is one program that the cluster runs. Its *shim* is the process that owns its terminal, and the shim's *clients*
+//! are the processes that connect to the shim's sockets.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,9 +19,9 @@ use crate::clock::boottime_ms;
 pub(super) struct Ready {
     pub(super) signals: bool,
     /// A new client is connecting.
-    pub(super) accept: bool,
-    /// The init process of the runner's PID namespace has reported the command's exit.
-    pub(super) init: bool,
+    pub(super) new_client: bool,
+    /// The init process of the runner's PID namespace has reported the program's exit.
+    pub(super) exit_report: bool,
     /// The program's output streams that can be read.
     pub(super) outputs: Vec<Stream>,
     /// The program can take more input.
@@ -39,20 +41,21 @@ impl Shim {
         if let Some(report) = &self.program.init_report {
             fds.push(PollFd::new(report, PollFlags::IN));
         }
-        if !self.finished {
+        if !self.has_runner_ended {
             for (stream, fd) in self.program.outputs() {
                 streams.push((fds.len(), stream));
                 fds.push(PollFd::from_borrowed_fd(fd, PollFlags::IN));
             }
         }
-        let input_index = self.program.wants_to_write().map(|fd| {
+        let input_index = self.program.fd_to_write().map(|fd| {
             fds.push(PollFd::from_borrowed_fd(fd, PollFlags::OUT));
             fds.len() - 1
         });
         let first_client = fds.len();
         for client in &self.clients {
-            // Backpressure: while the program does not read its input, the shim does not read from the client that types (the driver).
-            let throttled = self.driver == Some(client.id) && self.program.pending_input() > INPUT_MAX;
+            // Backpressure: while the program does not read its input, the shim does not read from the client that types (the
+            // driver).
+            let throttled = self.driver == Some(client.id) && self.program.pending_input_len() > INPUT_MAX;
             let mut events = if throttled { PollFlags::empty() } else { PollFlags::IN };
             events.set(PollFlags::OUT, client.wants_to_write());
             fds.push(PollFd::from_borrowed_fd(client.fd(), events));
@@ -62,16 +65,16 @@ impl Shim {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        let is_ready = |at: usize| !fds[at].revents().is_empty();
-        let mut ready = Ready { signals: is_ready(0), accept: is_ready(1), ..Default::default() };
-        ready.init = self.program.init_report.is_some() && is_ready(2);
-        ready.outputs.extend(streams.iter().filter(|(at, _)| is_ready(*at)).map(|(_, stream)| *stream));
+        let is_ready = |index: usize| !fds[index].revents().is_empty();
+        let mut ready = Ready { signals: is_ready(0), new_client: is_ready(1), ..Default::default() };
+        ready.exit_report = self.program.init_report.is_some() && is_ready(2);
+        ready.outputs.extend(streams.iter().filter(|(index, _)| is_ready(*index)).map(|(_, stream)| *stream));
         ready.input = input_index.is_some_and(is_ready);
-        for (at, fd) in fds[first_client..].iter().enumerate() {
+        for (index, fd) in fds[first_client..].iter().enumerate() {
             let events = fd.revents();
             let readable = events.intersects(PollFlags::IN | PollFlags::HUP | PollFlags::ERR);
             if !events.is_empty() {
-                ready.clients.push((at, readable, events.contains(PollFlags::OUT)));
+                ready.clients.push((index, readable, events.contains(PollFlags::OUT)));
             }
         }
         Ok(ready)
@@ -79,21 +82,27 @@ impl Shim {
 
     /// How long `poll` may wait.
     fn timeout(&self) -> Option<Timespec> {
-        // A shim that the agent has dismissed waits only a limited time for clients to read the remaining output.
-        let linger = self.dismissed.then_some(self.linger_until);
+        // After the runner has ended, the host agent (the daemon on this host) *dismisses* the shim: it tells the shim to exit.
+        // The shim then waits only a limited time for clients to read the remaining output.
+        let linger_deadline = self.dismissed.then_some(self.linger_until);
         // The times, in ms since boot, at which the event loop has something to do.
-        let wakes = [
-            self.stop_sequence.deadline().or(linger),
+        let wake_times = [
+            // The next step in stopping the runner, or else the end of the wait for clients.
+            self.stop_sequence.deadline().or(linger_deadline),
+            // The next step in stopping the runner before its deadline. The deadline keeps being extended unless the host loses
+            // contact with the cluster.
             self.deadline.wake_ms(),
+            // The shim releases memory that it no longer needs.
             self.idle_cleanup_at,
-            self.queries.wake_ms(),
+            // The shim stops waiting for a client's terminal to answer a query from the program, such as "where is the cursor?".
+            self.queries.next_timeout_ms(),
         ];
-        let wake = wakes.into_iter().flatten().min();
-        wake.map(|at| timespec(at.saturating_sub(boottime_ms())))
+        let earliest = wake_times.into_iter().flatten().min();
+        earliest.map(|at| padded_timespec(at.saturating_sub(boottime_ms())))
     }
 }
 
-fn timespec(ms: u64) -> Timespec {
+fn padded_timespec(ms: u64) -> Timespec {
     // Add 1 ms, since a rounded-down timeout would wake before the deadline and spin.
     let ms = ms.saturating_add(1);
     Timespec {

@@ -1,12 +1,14 @@
-//! The protocol between an agent and a *shim*, the process that owns one runner's terminal: the start request ([`Order`]) on stdin, and
-//! frames on a Unix socket.
+//! The protocol between a shim and the host agent. The *agent* is the daemon on each host. A *shim* is the process that owns the
+//! terminal of one *runner*, a command that the cluster runs. The agent sends the start request ([`Order`]) to the shim's stdin.
+//! After that, the two exchange frames on a Unix socket.
 //!
-//! A shim outlives several versions of the agent, so this protocol has its own version number and grows by addition only.
-//! The body of an input or output frame is raw bytes; the rarer frames carry protobuf messages.
-//! A frame is `u32 length (little endian, kind included) | u8 kind | body`.
+//! A shim keeps running while the agent is upgraded, so this protocol has its own version number and grows by addition only. A
+//! frame is `u32 length (little endian, kind included) | u8 kind | body`. The body of an input or output frame is raw bytes; the
+//! rarer frames carry protobuf messages.
 //!
-//! An *epoch* is one start of a runner. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one
-//! viewer that may type. The *fence* keeps a runner's processes together: a cgroup of its own (a *leaf*) or a PID namespace.
+//! An *epoch* is one start of a runner. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the
+//! one viewer that is allowed to type. The *fence* is a cgroup or PID namespace that holds all of a runner's processes, so that
+//! they can be killed together.
 
 use prost::Message;
 use stratavore_proto::v1;
@@ -16,24 +18,25 @@ pub const PROTOCOL_MIN: u32 = 1;
 /// The newest version of the socket protocol that this build speaks.
 pub const PROTOCOL_MAX: u32 = 1;
 
-/// The longest frame that a shim accepts. It fits 64 KiB of pasted input and its header, and keeps a forged length from allocating
-/// much.
-pub const FRAME_BYTES_MAX: usize = 64 * 1024 + 64;
+/// The longest frame that a shim accepts. It has room for 64 KiB of pasted input plus a header. The limit prevents a forged
+/// length field from causing a large allocation.
+pub const REQUEST_BYTES_MAX: usize = 64 * 1024 + 64;
 
-/// Longest frame from the shim: a snapshot of the largest screen with every cell styled stays below this.
+/// The longest frame that a shim sends. It has room for a snapshot of the largest screen with every cell styled.
 pub const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Longest start order: argv and environment are bounded to 512 KiB (rule P23 in docs/protocol.md), the rest is small.
+/// The longest encoded [`Order`]. Its argv and environment are limited to 512 KiB (rule P23 in docs/protocol.md), and the rest is
+/// small.
 pub const ORDER_BYTES_MAX: usize = 1024 * 1024;
 
-/// Output bytes in one frame; the shim reads at most this much from the program at once.
+/// The most output bytes in one frame. The shim reads at most this much from the command at once.
 pub const CHUNK_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of length and kind before the body.
+/// The size of a frame's header, which holds the length and the kind.
 pub const HEADER_BYTES: usize = 5;
 
-/// The kinds of frames: below 64 to the shim, from 64 on from the shim. Numbers are never reused; an unknown one is answered with
-/// [`kind::REFUSED`].
+/// The kinds of frames. Kinds below 64 are sent to the shim, and the others are sent by the shim. Numbers are never reused. The
+/// shim answers an unknown kind with [`kind::REFUSED`].
 pub mod kind {
     pub const HELLO: u8 = 1;
     /// Subscribes to [`STATUS`] frames.
@@ -46,39 +49,44 @@ pub mod kind {
     pub const TAKE_DRIVER: u8 = 7;
     pub const STOP: u8 = 8;
     /// Asks for [`SCREEN_TEXT`].
-    pub const SCREEN: u8 = 9;
+    pub const GET_SCREEN_TEXT: u8 = 9;
     /// Input from a client that is not attached.
-    pub const TYPE: u8 = 10;
-    /// Tells the shim of an ended runner to exit.
-    pub const REAP: u8 = 11;
-    /// Sets a new deadline; answered with [`LEASED`].
-    pub const LEASE: u8 = 12;
-    /// `u64 offset | bytes`: *counted input*. The shim counts its bytes, so that it can be resent safely. A viewer may send it if its
-    /// [`READY`] frame had a count.
-    pub const TYPED: u8 = 13;
-    /// As [`TYPE`], once for each request id; answered with [`TAKEN`]. Shims of the first release refuse it.
-    pub const TYPE_ONCE: u8 = 14;
-    /// The driver's terminal has answered a [`QUERY`]. Sent only to a shim that has sent one.
-    pub const ANSWERED: u8 = 15;
+    pub const SEND_INPUT: u8 = 10;
+    /// Tells the shim to exit. The runner must have ended.
+    pub const DISMISS: u8 = 11;
+    /// Sets the runner's *lease*, the deadline by which it must be dead; answered with [`CURRENT_LEASE`]. The agent keeps
+    /// postponing the deadline while it has contact with the cluster's leader.
+    pub const SET_LEASE: u8 = 12;
+    /// Input that is safe to resend, as `u64 offset | bytes`. The viewer gives an input id when it attaches. The shim counts the
+    /// bytes that it has accepted under that id, across reconnections, and uses the offset to skip repeated ones. If the shim
+    /// counts a viewer's input, [`ATTACHED`] carries the count so far. Otherwise the viewer must not send this frame.
+    pub const COUNTED_INPUT: u8 = 13;
+    /// Like [`SEND_INPUT`], but takes effect only once for each request id; answered with [`INPUT_COUNT`]. A shim from before
+    /// this kind was added refuses it, and the agent then falls back to [`SEND_INPUT`].
+    pub const SEND_INPUT_ONCE: u8 = 14;
+    /// The driver's terminal has answered a [`QUERY`]. Sent only to a shim that has sent a query.
+    pub const QUERY_ANSWERED: u8 = 15;
 
     pub const WELCOME: u8 = 64;
     pub const STATUS: u8 = 65;
     /// Answers [`ATTACH`].
-    pub const READY: u8 = 66;
+    pub const ATTACHED: u8 = 66;
     /// The content of the screen, for a viewer to draw.
     pub const SNAPSHOT: u8 = 67;
     /// `u64 offset | u8 stream | bytes`
     pub const OUTPUT: u8 = 68;
+    /// Tells a viewer that the runner has ended.
     pub const EXIT: u8 = 69;
     /// Tells a viewer who the driver is.
     pub const DRIVER: u8 = 70;
     pub const SCREEN_TEXT: u8 = 71;
+    /// The answer to a successful request that has no result.
     pub const DONE: u8 = 72;
     pub const REFUSED: u8 = 73;
-    pub const LEASED: u8 = 74;
-    /// How many bytes of counted input the program has been given.
-    pub const TAKEN: u8 = 75;
-    /// An escape sequence with which the program asks the driver's terminal for information.
+    pub const CURRENT_LEASE: u8 = 74;
+    /// How many bytes the shim has accepted from one sender of [`COUNTED_INPUT`], or for one [`SEND_INPUT_ONCE`] request.
+    pub const INPUT_COUNT: u8 = 75;
+    /// An escape sequence with which the command asks the driver's terminal for information.
     pub const QUERY: u8 = 76;
 }
 
@@ -99,14 +107,15 @@ impl Stream {
         }
     }
 
-    /// The inverse of [`Stream::byte`]; anything unknown counts as the first stream.
+    /// The inverse of [`Stream::byte`]; an unknown byte gives `Out`.
     #[must_use]
     pub const fn from_byte(byte: u8) -> Self {
         if byte == 1 { Self::Err } else { Self::Out }
     }
 }
 
-/// Everything a shim is told at its start, as one message on stdin up to end of file (environment included, so never in argv).
+/// The request to start a runner. The shim reads it from stdin until end of file. It is not passed in the shim's arguments, where
+/// other users could see the environment that it contains.
 #[derive(Clone, PartialEq, Message)]
 pub struct Order {
     #[prost(string, tag = "1")]
@@ -119,7 +128,7 @@ pub struct Order {
     /// The Unix socket on which the shim listens.
     #[prost(string, tag = "4")]
     pub socket: String,
-    /// argv; the agent has resolved an empty command to `$SHELL`.
+    /// The command's argv. If the user gave no command, the agent has filled in `$SHELL`.
     #[prost(string, repeated, tag = "5")]
     pub command: Vec<String>,
     /// The complete environment of the command.
@@ -136,39 +145,41 @@ pub struct Order {
     /// The pause between the signals of a [`Stop`].
     #[prost(uint64, tag = "11")]
     pub kill_grace_ms: u64,
+    /// The kernel's id for the current boot of the host.
     #[prost(string, tag = "12")]
     pub boot_id: String,
     #[prost(message, optional, tag = "13")]
-    pub fence: Option<FenceOrder>,
+    pub fence: Option<FenceSettings>,
     /// The size of one file of the output log; 0 means the default.
     #[prost(uint64, tag = "14")]
     pub log_segment_bytes: u64,
     /// How many files of the output log are kept; 0 means the default.
     #[prost(uint32, tag = "15")]
     pub log_segments: u32,
-    /// Absent: no deadline.
+    /// If absent, the runner has no deadline.
     #[prost(message, optional, tag = "16")]
     pub lease: Option<Lease>,
     #[prost(bool, tag = "17")]
     pub no_stdin: bool,
-    /// The command's `oom_score_adj`; absent: the value that the shim has inherited.
+    /// The command's `oom_score_adj`. If absent, the command gets the value that the shim has inherited.
     #[prost(sint32, optional, tag = "18")]
     pub oom_score_adj: Option<i32>,
-    /// User and group of the command; absent: the shim's own.
+    /// The command's user id, which is also used as its group id. If absent, the command runs as the same user as the shim.
     #[prost(uint32, optional, tag = "19")]
     pub uid: Option<u32>,
 }
 
-/// How long a runner may live without contact with the cluster's leader (rules P5, P9, P11).
+/// How long a runner is allowed to live without contact with the cluster's leader (rules P5, P9, P11).
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Lease {
-    /// The time in ns of CLOCK_BOOTTIME by which all of the runner's processes are dead; 0 = never.
+    /// The time by which all of the runner's processes must be dead, in nanoseconds of CLOCK_BOOTTIME. 0 means no deadline.
     #[prost(uint64, tag = "1")]
     pub deadline_ns: u64,
-    /// Whether the runner keeps running without contact; if not, `hold_ms` says for how long it may run. The shim only stores both, so
-    /// that a restarted agent can read them back.
+    /// Whether the runner keeps running indefinitely without contact with the leader. The shim does not act on this field or on
+    /// `hold_ms`. It stores them so that a restarted agent can read them back.
     #[prost(bool, tag = "2")]
     pub keep: bool,
+    /// How long the runner is allowed to run without contact, if `keep` is false.
     #[prost(uint64, tag = "3")]
     pub hold_ms: u64,
 }
@@ -176,36 +187,38 @@ pub struct Lease {
 /// A new deadline; answered with the resulting [`Lease`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct SetLease {
-    /// As [`Lease::deadline_ns`]. A deadline earlier than the current one applies only with `lower`.
+    /// As [`Lease::deadline_ns`]. A deadline earlier than the current one applies only if `lower` is set.
     #[prost(uint64, tag = "1")]
     pub deadline_ns: u64,
-    /// Allows the deadline to move earlier. The agent sets it when the cluster ends a temporary extension of all deadlines (rule P13).
+    /// Allows the deadline to move earlier. The agent sets it when the cluster ends a temporary extension of all deadlines (rule
+    /// P13).
     #[prost(bool, tag = "2")]
     pub lower: bool,
 }
 
-/// How this runner's process tree is to be fenced and limited; the shim falls back to what works.
+/// The fence and the resource limits for a runner's processes. If one kind of fence cannot be set up, the shim falls back to a
+/// weaker one.
 #[derive(Clone, PartialEq, Message)]
-pub struct FenceOrder {
-    /// Leaf of the cgroup v2 hierarchy to create; empty = none.
+pub struct FenceSettings {
+    /// The cgroup v2 directory to create for the runner, or empty for none.
     #[prost(string, tag = "1")]
     pub cgroup: String,
-    /// Whether to use a PID namespace when there is no leaf.
+    /// Whether to use a PID namespace if the runner gets no such cgroup.
     #[prost(bool, tag = "2")]
     pub pid_namespace: bool,
-    /// Whether to create that namespace inside a user namespace, which an agent that is not root needs.
+    /// Whether to create that namespace inside a user namespace. This is necessary if the agent does not run as root.
     #[prost(bool, tag = "3")]
     pub user_namespace: bool,
-    /// Control files to write after the leaf exists: (path, value).
+    /// The cgroup control files to write once the cgroups exist.
     #[prost(message, repeated, tag = "4")]
     pub limits: Vec<ControlFile>,
     /// Cgroup v1 directories to create and join: the command enters them before it execs.
     #[prost(string, repeated, tag = "5")]
-    pub join: Vec<String>,
-    /// File that counts OOM kills (`memory.events` or `memory.oom_control`); empty = unknown.
+    pub v1_cgroups: Vec<String>,
+    /// The file that counts the runner's OOM kills (`memory.events` or `memory.oom_control`), or empty if none is known.
     #[prost(string, tag = "6")]
     pub oom_counter: String,
-    /// Used if `oom_counter` is empty: a file of the same format that also counts the kills of other processes.
+    /// Used if `oom_counter` is empty: a file of the same format that also counts OOM kills of unrelated processes.
     #[prost(string, tag = "7")]
     pub shared_oom_counter: String,
 }
@@ -234,18 +247,19 @@ pub struct Welcome {
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
     #[prost(message, optional, tag = "2")]
-    pub status: Option<Record>,
-    /// Absent from shims that have no deadlines.
+    pub status: Option<EpochStatus>,
+    /// Absent if the shim is too old to support deadlines.
     #[prost(message, optional, tag = "3")]
     pub lease: Option<Lease>,
 }
 
-/// The state of one epoch as its shim knows it; the last one is the exit record.
+/// The status of one epoch, as its shim knows it. The final status, which says how the runner ended, is called the *exit record*.
 #[derive(Clone, PartialEq, Message)]
-pub struct Record {
+pub struct EpochStatus {
+    /// The part of the status that is reported to the cluster.
     #[prost(message, optional, tag = "1")]
     pub observation: Option<v1::Observation>,
-    /// Output bytes that never reached the log (disk full).
+    /// The number of output bytes that are missing from the output log because the disk was full.
     #[prost(uint64, tag = "2")]
     pub dropped_bytes: u64,
     #[prost(string, tag = "3")]
@@ -255,11 +269,13 @@ pub struct Record {
     pub message: String,
 }
 
-/// Opens a viewer on this connection.
+/// Attaches this connection to the runner's terminal, as a viewer.
 #[derive(Clone, PartialEq, Message)]
 pub struct Attach {
+    /// The viewer's options, such as the size of its terminal.
     #[prost(message, optional, tag = "1")]
     pub open: Option<v1::AttachOpen>,
+    /// The name under which other viewers see this one.
     #[prost(string, tag = "2")]
     pub viewer: String,
 }
@@ -273,24 +289,25 @@ pub struct Stop {
     pub reason: String,
 }
 
-/// Input from a client that is not attached. With `steal` it is typed even while there is a driver.
+/// Input from a client that is not attached. If `steal` is set, the input is accepted even while there is a driver.
 #[derive(Clone, PartialEq, Message)]
-pub struct Type {
+pub struct SendInput {
     #[prost(bytes = "vec", tag = "1")]
     pub data: Vec<u8>,
     #[prost(bool, tag = "2")]
     pub steal: bool,
+    /// The name of the sender.
     #[prost(string, tag = "3")]
     pub viewer: String,
 }
 
-/// Like [`Type`], but typed only once however often it is sent with the same `request_id`.
+/// Like [`SendInput`], but takes effect only once, however often it is sent with the same `request_id`.
 #[derive(Clone, PartialEq, Message)]
-pub struct TypeOnce {
+pub struct SendInputOnce {
     #[prost(string, tag = "1")]
     pub request_id: String,
     #[prost(message, optional, tag = "2")]
-    pub input: Option<Type>,
+    pub input: Option<SendInput>,
 }
 
 /// A request was not carried out.
@@ -305,17 +322,18 @@ pub struct Refused {
 /// The shim's report on stdout: that it is ready, or why it is not.
 #[derive(Clone, PartialEq, Message)]
 pub struct Readiness {
+    /// The epoch's status: the command is running, or it failed to start. Absent if `error` is set.
     #[prost(message, optional, tag = "1")]
-    pub record: Option<Record>,
+    pub record: Option<EpochStatus>,
     /// Set when the shim itself could not start; nothing runs.
     #[prost(string, tag = "2")]
     pub error: String,
-    /// Another shim holds the directory, or an exit record exists.
+    /// Whether this epoch has been started before: another shim has locked its directory, or the directory has an exit record.
     #[prost(bool, tag = "3")]
-    pub taken: bool,
+    pub already_started: bool,
 }
 
-/// One frame with a protobuf body.
+/// Encodes a frame with a protobuf body.
 pub fn frame<M: Message>(kind: u8, message: &M) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + message.encoded_len());
     write_header(kind, message.encoded_len(), &mut out);
@@ -323,7 +341,7 @@ pub fn frame<M: Message>(kind: u8, message: &M) -> Vec<u8> {
     out
 }
 
-/// One frame with a raw body.
+/// Encodes a frame with a raw body.
 #[must_use]
 pub fn raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
@@ -332,7 +350,7 @@ pub fn raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// One output frame. Its body is 8 bytes of offset, 1 byte for the stream, and the data.
+/// Encodes an output frame. Its body is 8 bytes of offset, 1 byte for the stream, and the data.
 #[must_use]
 pub fn output_frame(offset: u64, stream: Stream, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + 9 + data.len());
@@ -343,11 +361,11 @@ pub fn output_frame(offset: u64, stream: Stream, data: &[u8]) -> Vec<u8> {
     out
 }
 
-/// One frame of counted input.
+/// Encodes a frame of counted input.
 #[must_use]
-pub fn typed_frame(offset: u64, data: &[u8]) -> Vec<u8> {
+pub fn counted_input_frame(offset: u64, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + 8 + data.len());
-    write_header(kind::TYPED, 8 + data.len(), &mut out);
+    write_header(kind::COUNTED_INPUT, 8 + data.len(), &mut out);
     out.extend_from_slice(&offset.to_le_bytes());
     out.extend_from_slice(data);
     out
@@ -369,16 +387,16 @@ pub fn parse_output(body: &[u8]) -> Option<(u64, Stream, &[u8])> {
 
 /// Splits the body of counted input into offset and bytes; `None` when it is too short.
 #[must_use]
-pub fn parse_typed(body: &[u8]) -> Option<(u64, &[u8])> {
+pub fn parse_counted_input(body: &[u8]) -> Option<(u64, &[u8])> {
     let (offset, data) = body.split_first_chunk::<8>()?;
     Some((u64::from_le_bytes(*offset), data))
 }
 
-/// Length of the first frame in `buffer` (header included), `None` while the header is incomplete.
+/// Returns the length of the first frame in `buffer`, including its header, or `None` if the length field is incomplete.
 ///
 /// # Errors
-/// The announced length when it is zero or above `max`: the stream is unusable.
-pub fn peek(buffer: &[u8], max: usize) -> Result<Option<usize>, usize> {
+/// Returns the value of the length field if it is zero or above `max`. The connection is then unusable.
+pub fn peek_frame_length(buffer: &[u8], max: usize) -> Result<Option<usize>, usize> {
     let Some((length, _)) = buffer.split_first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
     if length == 0 || length > max {
@@ -388,7 +406,7 @@ pub fn peek(buffer: &[u8], max: usize) -> Result<Option<usize>, usize> {
 }
 
 /// Converts a terminal size to its protobuf message.
-pub(super) fn size(size: stratavore_screen::Size) -> v1::WindowSize {
+pub(super) fn size_to_proto(size: stratavore_screen::Size) -> v1::WindowSize {
     v1::WindowSize { rows: size.rows.into(), cols: size.cols.into() }
 }
 
@@ -399,24 +417,27 @@ mod tests {
     #[test]
     fn an_output_frame_round_trips() {
         let frame = output_frame(77, Stream::Err, b"hello");
-        assert_eq!(peek(&frame, FRAME_BYTES_MAX), Ok(Some(frame.len())));
+        assert_eq!(peek_frame_length(&frame, REQUEST_BYTES_MAX), Ok(Some(frame.len())));
         assert_eq!(frame[4], kind::OUTPUT);
         assert_eq!(parse_output(&frame[HEADER_BYTES..]), Some((77, Stream::Err, &b"hello"[..])));
     }
 
     #[test]
     fn counted_input_round_trips() {
-        let frame = typed_frame(9, b"ls");
-        assert_eq!((peek(&frame, FRAME_BYTES_MAX), frame[4]), (Ok(Some(frame.len())), kind::TYPED));
-        assert_eq!(parse_typed(&frame[HEADER_BYTES..]), Some((9, &b"ls"[..])));
-        assert_eq!(parse_typed(b"short"), None);
+        let frame = counted_input_frame(9, b"ls");
+        assert_eq!(
+            (peek_frame_length(&frame, REQUEST_BYTES_MAX), frame[4]),
+            (Ok(Some(frame.len())), kind::COUNTED_INPUT)
+        );
+        assert_eq!(parse_counted_input(&frame[HEADER_BYTES..]), Some((9, &b"ls"[..])));
+        assert_eq!(parse_counted_input(b"short"), None);
     }
 
     #[test]
     fn invalid_lengths_are_refused() {
-        assert_eq!(peek(&[1, 0], 10), Ok(None));
-        assert_eq!(peek(&[0, 0, 0, 0, 0], 10), Err(0));
-        assert_eq!(peek(&[11, 0, 0, 0], 10), Err(11));
+        assert_eq!(peek_frame_length(&[1, 0], 10), Ok(None));
+        assert_eq!(peek_frame_length(&[0, 0, 0, 0, 0], 10), Err(0));
+        assert_eq!(peek_frame_length(&[11, 0, 0, 0], 10), Err(11));
         assert_eq!(parse_output(b"short"), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Serves one *viewer*, a client that is attached to a runner's terminal. Its input goes to the runner's *shim* (the process that owns
-//! the terminal), and the shim's output goes back to the viewer.
+//! Serves one *viewer*, a client that is attached to the terminal of a *runner* (a command that the cluster runs). The viewer's
+//! input goes to the runner's *shim*, the process that owns the terminal. The terminal's output goes back to the viewer.
 
 use quinn::RecvStream;
 use stratavore_proto::frame::FrameReader;
@@ -9,46 +9,51 @@ use stratavore_proto::v1::host_stream_reply::Reply;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{PRIORITY_ATTACH, StreamFailure, Writer, ended, key_of};
+use super::{PRIORITY_ATTACH, StreamFailure, Writer, ended, parse_runner_key};
 use crate::registry::Registry;
 use crate::runner::{Attachment, ClientError};
 
-/// Serves until the runner has ended, or the viewer has closed its side. A viewer that lags when the shim exits gets the rest from the
-/// runner's output log on disk. `registry` has the connections to this host's shims.
+/// Serves the viewer until the runner has ended or the viewer has closed its side of the stream. If the shim exits before the
+/// viewer has received all output, the rest is sent from the runner's output log on disk. `registry` holds the connections to
+/// this host's shims.
 pub(super) async fn serve(
-    attach: v1::AttachStream,
+    attach_stream: v1::AttachStream,
     writer: &mut Writer,
     reader: FrameReader<RecvStream>,
     registry: &Registry,
 ) -> Result<(), StreamFailure> {
-    let key = key_of(&attach.runner, attach.epoch.as_ref())?;
-    let open = attach.open.unwrap_or_default();
-    // This fails only if the stream is already closed, which the first write notices.
+    // The epoch identifies one start of the runner.
+    let runner_key = parse_runner_key(&attach_stream.runner, attach_stream.epoch.as_ref())?;
+    let open_request = attach_stream.open.unwrap_or_default();
+    // Setting the priority fails only if the stream is already closed. The first write reports that, so the error is ignored
+    // here.
     let _closed = writer.send.set_priority(PRIORITY_ATTACH);
-    let attached = match registry.client(&key) {
-        Some(client) => client.attach(open.clone(), &attach.viewer).await,
+    let attach_result = match registry.client(&runner_key) {
+        Some(client) => client.attach(open_request.clone(), &attach_stream.viewer).await,
         None => Err(ClientError::Gone),
     };
-    let Attachment { requests, mut responses } = match attached {
+    let Attachment { requests, mut responses } = match attach_result {
         Ok(attachment) => attachment,
-        // Without a shim the runner has ended, so its output comes from the log.
-        Err(ClientError::Gone) => return ended::serve(&key, open.from_offset, writer, registry.dir()).await,
+        // The shim is gone, so the runner has ended. The module `ended` serves its output from the output log.
+        Err(ClientError::Gone) => {
+            return ended::serve(&runner_key, open_request.from_offset, writer, registry.data_dir()).await;
+        }
         Err(error) => return Err(error.into()),
     };
     let viewer_left = CancellationToken::new();
     let input_task = tokio::spawn(relay_requests(reader, requests, viewer_left.clone()));
-    let mut progress = Progress { offset: open.from_offset, exit_sent: false };
+    let mut progress = Progress { offset: open_request.from_offset, exit_sent: false };
     let result = relay_responses(&mut responses, writer, &mut progress).await;
     input_task.abort();
     result?;
     if progress.exit_sent || viewer_left.is_cancelled() {
         return Ok(());
     }
-    ended::finish(&key, progress.offset, writer, registry.dir()).await
+    ended::send_remaining_output(&runner_key, progress.offset, writer, registry.data_dir()).await
 }
 
-/// Forwards the viewer's requests to the shim. When the viewer closes or resets its side, this drops `requests`, which ends the
-/// attachment.
+/// Forwards the viewer's requests to the shim. When the viewer closes or resets its side of the stream, this function returns.
+/// That drops `requests`, which detaches the viewer from the shim.
 async fn relay_requests(
     mut reader: FrameReader<RecvStream>,
     requests: mpsc::Sender<v1::AttachRequest>,
@@ -64,7 +69,8 @@ async fn relay_requests(
 
 /// How much has been sent to a viewer.
 struct Progress {
-    /// The offset in the runner's output of the next byte to send, once one is known.
+    /// The offset in the runner's output of the next byte to send. It is `None` if the viewer has requested no offset and has
+    /// received no output yet.
     offset: Option<u64>,
     /// Whether the viewer has been told how the runner ended.
     exit_sent: bool,
@@ -74,15 +80,18 @@ impl Progress {
     fn record(&mut self, response: &v1::AttachResponse) {
         match &response.message {
             Some(Response::Output(output)) => self.offset = Some(output.offset + output.data.len() as u64),
+            // A snapshot redraws the whole screen, and so replaces all output before its offset.
             Some(Response::Snapshot(snapshot)) => self.offset = Some(snapshot.offset),
             Some(Response::Exit(_)) => self.exit_sent = true,
+            // The other messages carry none of the output that `offset` counts.
             Some(Response::Ready(_) | Response::Driver(_) | Response::Taken(_) | Response::Query(_))
             | None => {}
         }
     }
 }
 
-/// Forwards the shim's responses to the viewer until the attachment ends. Responses that are ready together go into one write.
+/// Forwards the shim's responses to the viewer until `responses` is closed. Responses that are already waiting are combined into
+/// one write.
 async fn relay_responses(
     responses: &mut mpsc::Receiver<v1::AttachResponse>,
     writer: &mut Writer,
@@ -91,7 +100,7 @@ async fn relay_responses(
     loop {
         let first = tokio::select! {
             response = responses.recv() => response,
-            () = writer.abandoned() => return Err(StreamFailure::Closed),
+            () = writer.wait_until_peer_stops_reading() => return Err(StreamFailure::Closed),
         };
         let Some(first) = first else { return Ok(()) };
         progress.record(&first);

@@ -1,7 +1,9 @@
-//! Serves a client that attaches to a runner that has already ended: sends the recorded output, then the exit status. So a command that
-//! ends before anyone can attach looks the same as if the client had been attached all along.
+//! Serves a *viewer*, a client that attaches to the terminal of a *runner* (a command that the cluster runs), when the runner has
+//! already ended. The viewer gets the recorded output and then the exit status, as if it had been attached from the start. This
+//! matters for a command that ends before anyone can attach.
 //!
-//! Such a client is called a *viewer*. The *shim* is the process that owned the runner's terminal.
+//! The exit status comes from the *exit record*, a file that says how the runner ended. It is normally written by the *shim*, the
+//! process that owned the runner's terminal.
 
 use std::time::Duration;
 
@@ -9,88 +11,95 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::attach_response::Message as Response;
 use stratavore_proto::v1::host_stream_reply::Reply;
 
-use super::{StreamFailure, Writer, next_while_wanted};
+use super::{StreamFailure, Writer, next_unless_disconnected};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 use crate::ledger::read_unstarted_exit;
 use crate::runner;
 use crate::shim::exit;
 
-/// How many lines a viewer gets if it names no offset: about what a person can scroll through.
+/// How many of the last lines a viewer gets if it gives no offset. This is about as much as a person would scroll through.
 const TAIL_LINES: u64 = 1000;
 
-/// How long to wait for the exit record. If the shim died, the agent writes the record only after its attempts to reconnect have
-/// failed.
+/// How long to wait for the exit record. If the shim has died, the host agent (this process) writes the record instead, but only
+/// after its attempts to reconnect to the shim have failed.
 const EXIT_RECORD_TIMEOUT: Duration = Duration::from_secs(20);
-const EXIT_RECORD_POLL: Duration = Duration::from_millis(50);
+const EXIT_RECORD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Serves a viewer that wants to see the output of the runner `key` from the byte `offset` on.
+/// Serves a newly attached viewer, beginning at byte `offset` of the output. `key` holds the runner's id and an *epoch*, the
+/// Raft log position that identifies one start of the runner.
 pub(super) async fn serve(
     key: &RunnerKey,
     offset: Option<u64>,
     writer: &mut Writer,
     dir: &DataDir,
 ) -> Result<(), StreamFailure> {
-    let Some(end) = exit_record(dir, key) else { return Err(StreamFailure::not_found(key)) };
+    let Some(exit_record) = read_exit_record(dir, key) else { return Err(StreamFailure::not_found(key)) };
     let ready = v1::AttachReady { epoch: Some(key.epoch().into()), ..Default::default() };
     send(writer, Response::Ready(ready)).await?;
-    replay(key, offset, end, writer, dir).await
+    replay(key, offset, exit_record, writer, dir).await
 }
 
 /// Sends the remaining output to a viewer that had not received all of it when the shim exited.
-pub(super) async fn finish(
+pub(super) async fn send_remaining_output(
     key: &RunnerKey,
     offset: Option<u64>,
     writer: &mut Writer,
     dir: &DataDir,
 ) -> Result<(), StreamFailure> {
-    let recorded = async {
+    let wait_for_record = async {
         loop {
-            match exit_record(dir, key) {
-                Some(end) => return end,
-                None => tokio::time::sleep(EXIT_RECORD_POLL).await,
+            match read_exit_record(dir, key) {
+                Some(exit_record) => return exit_record,
+                None => tokio::time::sleep(EXIT_RECORD_POLL_INTERVAL).await,
             }
         }
     };
-    let lost =
-        |_| StreamFailure::refused("internal", "the runner's shim is gone and its end is not recorded yet");
-    let end = tokio::time::timeout(EXIT_RECORD_TIMEOUT, recorded).await.map_err(lost)?;
-    replay(key, offset, end, writer, dir).await
+    let timeout_error = |_| {
+        StreamFailure::refused(
+            "internal",
+            "the runner's shim has exited, and the runner's exit status is not recorded yet",
+        )
+    };
+    let exit_record =
+        tokio::time::timeout(EXIT_RECORD_TIMEOUT, wait_for_record).await.map_err(timeout_error)?;
+    replay(key, offset, exit_record, writer, dir).await
 }
 
-/// Sends the recorded output from `offset` on, and then the exit status from `end`, the final report about the runner.
+/// Sends the recorded output from `offset` on, and then the exit status.
 async fn replay(
     key: &RunnerKey,
     offset: Option<u64>,
-    end: v1::Observation,
+    exit_record: v1::Observation,
     writer: &mut Writer,
     dir: &DataDir,
 ) -> Result<(), StreamFailure> {
     let tail_lines = offset.is_none().then_some(TAIL_LINES);
     let request = v1::ReadLogsRequest { tail_lines, ..Default::default() };
-    let mut chunks = runner::read_logs(&dir.runner(key), request, None);
-    while let Some(chunk) = next_while_wanted(&mut chunks, writer).await {
+    let mut chunks = runner::read_logs(&dir.epoch_dir(key), request, None);
+    while let Some(chunk) = next_unless_disconnected(&mut chunks, writer).await {
         let chunk = chunk.map_err(|error| {
             StreamFailure::refused("internal", &format!("the output log cannot be read: {error}"))
         })?;
-        if let Some(output) = output_from(chunk, offset.unwrap_or(0)) {
+        if let Some(output) = output_from_offset(chunk, offset.unwrap_or(0)) {
             send(writer, Response::Output(output)).await?;
         }
     }
-    send(writer, Response::Exit(v1::AttachExit { exit: end.exit })).await
+    send(writer, Response::Exit(v1::AttachExit { exit: exit_record.exit })).await
 }
 
 async fn send(writer: &mut Writer, message: Response) -> Result<(), StreamFailure> {
     writer.write(Reply::Attach(v1::AttachResponse { message: Some(message) })).await
 }
 
-/// Reads the final report about the runner from disk. A runner that ended without ever starting has a record of a different kind.
-fn exit_record(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
-    read_unstarted_exit(dir, key).or_else(|| exit::read(&dir.runner(key)).ok()??.observation)
+/// Reads the runner's exit record. If the runner ended without ever starting, the record is in a different file. The result is an
+/// `Observation`, a report on the runner's state that includes the exit status.
+fn read_exit_record(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
+    read_unstarted_exit(dir, key).or_else(|| exit::read(&dir.epoch_dir(key)).ok()??.observation)
 }
 
 /// The part of a chunk at or after the byte offset `from`.
-fn output_from(mut chunk: v1::ReadLogsResponse, from: u64) -> Option<v1::AttachOutput> {
+fn output_from_offset(mut chunk: v1::ReadLogsResponse, from: u64) -> Option<v1::AttachOutput> {
     let skip = usize::try_from(from.saturating_sub(chunk.offset)).unwrap_or(usize::MAX);
     if skip >= chunk.data.len() {
         return None;
@@ -106,9 +115,9 @@ mod tests {
     #[test]
     fn only_output_from_the_offset_on_is_sent() {
         let chunk = v1::ReadLogsResponse { data: "abcdef".into(), offset: 10, ..Default::default() };
-        assert_eq!(output_from(chunk.clone(), 16), None);
-        let part = output_from(chunk.clone(), 14).unwrap();
+        assert_eq!(output_from_offset(chunk.clone(), 16), None);
+        let part = output_from_offset(chunk.clone(), 14).unwrap();
         assert_eq!((part.data.as_ref(), part.offset), (b"ef".as_ref(), 14));
-        assert_eq!(output_from(chunk, 0).unwrap().offset, 10);
+        assert_eq!(output_from_offset(chunk, 0).unwrap().offset, 10);
     }
 }

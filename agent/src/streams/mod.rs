@@ -1,9 +1,11 @@
-//! Serves the QUIC streams that this host's gateway opens for users. The *gateway* is the node that this host is connected to. It opens
-//! one stream for each request, and one for each *viewer*: a client that is attached to a runner's terminal. Most streams are passed on
-//! to the runner's *shim*, the process that owns that terminal.
+//! Serves the QUIC streams that the gateway opens to this host on behalf of users. The *gateway* is the node that this host is
+//! connected to. It opens one stream for each request, and one for each *viewer*: a client that is attached to a runner's
+//! terminal. A *runner* is one command that the cluster runs. Most requests are passed on to the runner's *shim*, the process
+//! that owns that terminal.
 //!
-//! The streams are independent of each other and of the control stream, which carries the agent's own messages. A slow one is held back
-//! by its own flow control and by the shim's queue limit, and delays no other.
+//! The streams are independent of each other and of the control stream, which carries the host agent's own messages. A stream
+//! with a slow receiver delays no other stream: QUIC's flow control applies to each stream, and the shim limits how much output
+//! it queues.
 
 mod attach;
 mod ended;
@@ -35,10 +37,10 @@ pub(crate) const STREAMS_MAX: usize = 256;
 /// The gateway sends the header when it opens a stream; a stream without one is dropped after this time.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many bytes are batched into one write when replies are produced faster than they can be sent.
-const WRITE_BYTES: usize = 64 * 1024;
+/// A [`Writer`] counts as full once this many bytes of replies are queued for its next write.
+const WRITE_BATCH_BYTES: usize = 64 * 1024;
 
-/// Send priorities within the connection: the control stream comes before viewers, and viewers before logs.
+/// QUIC stream priorities for sending: the control stream comes before viewers, and viewers before logs.
 pub(crate) const PRIORITY_CONTROL: i32 = 10;
 const PRIORITY_ATTACH: i32 = 5;
 
@@ -55,9 +57,11 @@ pub(crate) async fn accept(connection: quinn::Connection, sessions: Arc<Sessions
     }
 }
 
-/// A request of this kind is refused when more streams than this are open in total. The limits are staggered, so that streams that only
-/// watch leave capacity for interactive ones, and those leave capacity for short requests and for sending refusals.
-fn limit(request: Option<&Request>) -> usize {
+/// Returns the stream limit for `request`: the request is refused if more streams than this, of any kind, are open. The limits
+/// differ by kind, so that read-only streams cannot use up the room for interactive streams, and interactive streams cannot use
+/// up the room for short requests and refusals.
+fn stream_limit(request: Option<&Request>) -> usize {
+    // The first two kinds are the read-only ones: following a log, and watching a terminal without typing.
     match request {
         Some(Request::Logs(logs)) if logs.read.as_ref().is_some_and(|read| read.follow) => 192,
         Some(Request::Attach(attach)) if attach.open.as_ref().is_some_and(|open| open.observe) => 208,
@@ -79,29 +83,35 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Err(_) => return warn!("a stream from the gateway sent no header in time"),
     };
     let mut writer = Writer::new(send);
-    let limit = limit(request.as_ref());
+    let limit = stream_limit(request.as_ref());
     let served = match request {
         _ if open_count > limit => Err(StreamFailure::refused(
             "too_many",
-            &format!("its host has {limit} streams open, the limit for this kind"),
+            &format!("the host has {limit} streams open, which is the limit for this kind of request"),
         )),
         Some(Request::Attach(attach)) => attach::serve(attach, &mut writer, reader, registry).await,
         Some(Request::Logs(logs)) => serve_logs(logs, &mut writer, registry).await,
         Some(Request::Screen(screen)) => serve_screen(screen, &mut writer, registry).await,
         Some(Request::Input(input)) => serve_input(input, &mut writer, registry).await,
+        // A tunnel lets a user work alongside a coding agent, for example to run a command in its directory or forward a port.
         Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
-        // Uploads a directory of this host for a session that starts on another host.
-        Some(Request::Lend(stream)) => Box::pin(tunnel::lend(stream, &mut writer, sessions)).await,
+        // `Lend` asks this host to upload a project's directory, for a coding-agent session that starts on another host.
+        Some(Request::Lend(stream)) => Box::pin(tunnel::lend_directory(stream, &mut writer, sessions)).await,
+        // Asks for a project's settings file, `.stratavore.yaml`.
         Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
+        // Asks for the full text of a question that a coding agent has put to its user.
         Some(Request::Question(stream)) => match sessions.inbox.full_text(&stream.id) {
             Some(full_text) => writer.write(Reply::Question(full_text)).await,
-            None => Err(StreamFailure::refused("session", "its host cannot find the question right now")),
+            None => Err(StreamFailure::refused(
+                "session",
+                "the session's host cannot find the question right now",
+            )),
         },
-        None => Err(StreamFailure::refused("internal", "this agent does not know that kind of stream")),
+        None => Err(StreamFailure::refused("internal", "this host agent does not know that kind of stream")),
     };
     if let Err(StreamFailure::Refused(error)) = served {
         debug!(code = error.code, message = error.message, "a stream is refused");
-        let _gone = writer.write(Reply::Error(error)).await;
+        let _ignored = writer.write(Reply::Error(error)).await;
     }
     writer.finish();
 }
@@ -111,18 +121,19 @@ async fn serve_logs(
     writer: &mut Writer,
     registry: &Registry,
 ) -> Result<(), StreamFailure> {
-    let key = key_of(&logs.runner, logs.epoch.as_ref())?;
-    let dir = registry.dir().runner(&key);
+    let key = parse_runner_key(&logs.runner, logs.epoch.as_ref())?;
+    // An *epoch* is one start of a runner. Each epoch has a directory, which holds its output log.
+    let dir = registry.data_dir().epoch_dir(&key);
     if !dir.is_dir() {
         return Err(StreamFailure::not_found(&key));
     }
     // A runner that ended without ever starting has no output.
-    if read_unstarted_exit(registry.dir(), &key).is_some() {
+    if read_unstarted_exit(registry.data_dir(), &key).is_some() {
         return Ok(());
     }
-    let ended = registry.client(&key).map(|client| ended_flag(&client));
-    let mut chunks = runner::read_logs(&dir, logs.read.unwrap_or_default(), ended);
-    while let Some(chunk) = next_while_wanted(&mut chunks, writer).await {
+    let has_ended = registry.client(&key).map(|client| ended_flag(&client));
+    let mut chunks = runner::read_logs(&dir, logs.read.unwrap_or_default(), has_ended);
+    while let Some(chunk) = next_unless_disconnected(&mut chunks, writer).await {
         match chunk {
             Ok(chunk) => writer.write(Reply::Logs(chunk)).await?,
             Err(error) => {
@@ -136,11 +147,11 @@ async fn serve_logs(
     Ok(())
 }
 
-/// The next item, or `None` when there is none or the reader has gone away.
-async fn next_while_wanted<T>(items: &mut mpsc::Receiver<T>, writer: &Writer) -> Option<T> {
+/// Waits for the next item. Returns `None` if the channel is closed or the gateway has stopped reading from the stream.
+async fn next_unless_disconnected<T>(items: &mut mpsc::Receiver<T>, writer: &Writer) -> Option<T> {
     tokio::select! {
         item = items.recv() => item,
-        _ = writer.abandoned() => None,
+        _ = writer.wait_until_peer_stops_reading() => None,
     }
 }
 
@@ -170,7 +181,7 @@ async fn serve_screen(
     writer: &mut Writer,
     registry: &Registry,
 ) -> Result<(), StreamFailure> {
-    let client = client_of(&screen.runner, screen.epoch.as_ref(), registry)?;
+    let client = shim_client(&screen.runner, screen.epoch.as_ref(), registry)?;
     writer.write(Reply::Screen(client.screen().await?)).await
 }
 
@@ -179,32 +190,40 @@ async fn serve_input(
     writer: &mut Writer,
     registry: &Registry,
 ) -> Result<(), StreamFailure> {
-    let client = client_of(&input.runner, input.epoch.as_ref(), registry)?;
+    let client = shim_client(&input.runner, input.epoch.as_ref(), registry)?;
+    // Only one viewer at a time can type into a terminal. With `steal`, the sender takes that role from the current viewer.
     let v1::InputStream { data, steal, viewer, request_id, .. } = input;
-    // `taken` is how many bytes the runner has received under this request id, if they are counted.
+    // A request id lets the client retry without the input arriving twice.
+    // `taken` is how many bytes the runner has received under this request id, or `None` if the shim did not count them.
     let taken = if request_id.is_empty() {
-        client.input(data.into(), steal, &viewer).await.map(|()| None)?
+        client.send_input(data.into(), steal, &viewer).await.map(|()| None)?
     } else {
-        client.input_once(data.into(), steal, &viewer, &request_id).await?
+        client.send_input_once(data.into(), steal, &viewer, &request_id).await?
     };
     writer.write(Reply::Input(v1::SendInputResponse { taken })).await
 }
 
-/// Parses the key of one start of a runner. The epoch identifies the start.
-fn key_of(runner: &str, epoch: Option<&v1::Epoch>) -> Result<RunnerKey, StreamFailure> {
+/// Parses a runner id and an epoch into a [`RunnerKey`]. A runner can be started several times, and the *epoch* says which start
+/// is meant.
+fn parse_runner_key(runner: &str, epoch: Option<&v1::Epoch>) -> Result<RunnerKey, StreamFailure> {
     RunnerKey::from_wire(runner, epoch)
         .map_err(|error| StreamFailure::refused("not_found", &error.to_string()))
 }
 
 /// Returns the connection to the runner's shim.
-fn client_of(runner: &str, epoch: Option<&v1::Epoch>, registry: &Registry) -> Result<Client, StreamFailure> {
-    let key = key_of(runner, epoch)?;
+fn shim_client(
+    runner: &str,
+    epoch: Option<&v1::Epoch>,
+    registry: &Registry,
+) -> Result<Client, StreamFailure> {
+    let key = parse_runner_key(runner, epoch)?;
     match registry.client(&key) {
         Some(client) => Ok(client),
-        // This file marks a runner whose end the cluster has acknowledged.
-        None if registry.dir().acknowledged(&key).exists() => {
-            Err(StreamFailure::refused("ended", &format!("{key} has ended; `logs` still shows its output")))
-        }
+        // The marker file exists if the runner has ended and the cluster has acknowledged that.
+        None if registry.data_dir().acknowledged_marker(&key).exists() => Err(StreamFailure::refused(
+            "ended",
+            &format!("{key} has ended; run `stratavore logs` to see its output"),
+        )),
         None => Err(StreamFailure::not_found(&key)),
     }
 }
@@ -237,7 +256,7 @@ impl From<ClientError> for StreamFailure {
     }
 }
 
-/// Writes replies; batches those that arrive during a write.
+/// Writes replies to a stream. Several replies can be queued and then sent in one write.
 #[derive(Debug)]
 struct Writer {
     send: SendStream,
@@ -264,7 +283,7 @@ impl Writer {
     }
 
     fn has_capacity(&self) -> bool {
-        self.buffer.len() < WRITE_BYTES
+        self.buffer.len() < WRITE_BATCH_BYTES
     }
 
     async fn flush(&mut self) -> Result<(), StreamFailure> {
@@ -272,12 +291,12 @@ impl Writer {
         self.send.write_chunk(chunk).await.map_err(|_| StreamFailure::Closed)
     }
 
-    /// Returns when the other side no longer wants this stream.
-    async fn abandoned(&self) {
-        let _how = self.send.stopped().await;
+    /// Returns when the gateway has stopped reading from this stream.
+    async fn wait_until_peer_stops_reading(&self) {
+        let _ignored = self.send.stopped().await;
     }
 
     fn finish(mut self) {
-        let _closed = self.send.finish();
+        let _ignored = self.send.finish();
     }
 }

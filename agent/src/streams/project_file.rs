@@ -1,5 +1,5 @@
-//! Reads `.stratavore.yaml` from a directory of this host. The file holds a project's settings, such as its quotas. A node asks for
-//! the file before it commits a launch.
+//! Reads `.stratavore.yaml` from a directory of this host. The file holds a project's settings, such as its quotas. A cluster
+//! node asks the host agent for the file when a user launches a runner (a command that the cluster runs) in that directory.
 
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -13,19 +13,24 @@ use stratavore_settings::quotas::Quota;
 use super::{StreamFailure, Writer};
 use crate::sessions::Sessions;
 
+/// Answers a node's request for the file.
 pub(super) async fn serve(
     request: v1::ProjectFileStream,
     writer: &mut Writer,
     sessions: &Sessions,
 ) -> Result<(), StreamFailure> {
-    let private = sessions.private_dirs();
-    let reply = tokio::task::spawn_blocking(move || read(request.directory.as_ref(), &private)).await;
+    // These are the host agent's own data directory and `agent.accounts_dir`. The latter holds the home directories and session
+    // files of the Unix accounts under which isolated runners run.
+    let private_dirs = sessions.private_dirs();
+    let reply =
+        tokio::task::spawn_blocking(move || read_project_file(request.directory.as_ref(), &private_dirs))
+            .await;
     writer.write(Reply::ProjectFile(reply.map_err(|_| StreamFailure::Closed)?)).await
 }
 
-/// Reads the file in `directory`. A directory that is missing, or is inside one of the agent's `private` directories, gets an empty
-/// reply.
-fn read(directory: &Path, private: &[PathBuf]) -> v1::ProjectFileReply {
+/// Reads the file in `directory`. The reply is empty if `directory` is missing or is inside one of `private_dirs`, which the host
+/// agent refuses to read on behalf of a user.
+fn read_project_file(directory: &Path, private_dirs: &[PathBuf]) -> v1::ProjectFileReply {
     let opened =
         rustix::fs::open(directory, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
     let Some(opened) = opened.ok().filter(|_| directory.is_absolute()) else {
@@ -33,9 +38,10 @@ fn read(directory: &Path, private: &[PathBuf]) -> v1::ProjectFileReply {
     };
     // The directory is accessed through its descriptor, so that no symlink can be changed between the check and the read.
     let directory = &PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
-    let is_private =
-        |real: PathBuf| private.iter().flat_map(|dir| dir.canonicalize()).any(|dir| real.starts_with(dir));
-    // A directory that cannot be entered is no error here; the start of the runner reports it.
+    let is_private = |real_path: PathBuf| {
+        private_dirs.iter().flat_map(|dir| dir.canonicalize()).any(|dir| real_path.starts_with(dir))
+    };
+    // A directory that cannot be entered is not an error here. The error is reported later, when the runner starts.
     if directory.read_link().map_or(true, is_private) || !directory.join(".").is_dir() {
         return v1::ProjectFileReply::default();
     }

@@ -1,6 +1,7 @@
-//! Serves a *tunnel*, a stream through which a user works on a session alongside its coding agent. The user can run a command in the
-//! session's files, connect to a port on its host, take a *checkpoint* (a saved state of the files), or *rewind* the files to an
-//! earlier checkpoint.
+//! The host agent's side of a *tunnel*. A *session* is one conversation of a coding agent, with its working files. A tunnel is a
+//! QUIC stream through which a user works on a session alongside the coding agent. The user can run a command in the session's
+//! directory, connect to a port on the session's host, take a *checkpoint* (a saved state of the files), or *rewind* the files to
+//! an earlier checkpoint.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -16,7 +17,7 @@ use rustix::pty::OpenptFlags;
 use rustix::termios::Winsize;
 use stratavore_proto::frame::FrameReader;
 use stratavore_proto::v1::attach_request::Message as Request;
-use stratavore_proto::v1::attach_response::Message;
+use stratavore_proto::v1::attach_response::Message as Response;
 use stratavore_proto::v1::host_stream_reply::Reply;
 use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{self, AttachRequest};
@@ -39,7 +40,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 const STDOUT: bool = false;
 const STDERR: bool = true;
 
-type Served = Result<(), StreamFailure>;
+type ServeResult = Result<(), StreamFailure>;
 
 impl From<sessions::Error> for StreamFailure {
     fn from(error: sessions::Error) -> Self {
@@ -47,65 +48,81 @@ impl From<sessions::Error> for StreamFailure {
     }
 }
 
-fn reply(message: Message) -> Reply {
+fn attach_reply(message: Response) -> Reply {
     Reply::Attach(v1::AttachResponse { message: Some(message) })
 }
 
-fn output(data: Bytes, stderr: bool) -> Reply {
-    reply(Message::Output(v1::AttachOutput { data, offset: 0, stderr }))
+fn output_reply(data: Bytes, stderr: bool) -> Reply {
+    attach_reply(Response::Output(v1::AttachOutput { data, offset: 0, stderr }))
 }
 
-/// Uploads a directory of this host as a checkpoint, for a session that starts on another host. The reply describes the checkpoint.
-pub(super) async fn lend(request: v1::LendStream, writer: &mut Writer, sessions: &Sessions) -> Served {
-    writer.write(output(sessions.store_for_other_host(request).await?.into(), STDOUT)).await
+/// *Lends* a project directory to another host: uploads it as a checkpoint, so that a session can start on a host that lacks the
+/// directory. The reply describes the checkpoint.
+pub(super) async fn lend_directory(
+    request: v1::LendStream,
+    writer: &mut Writer,
+    sessions: &Sessions,
+) -> ServeResult {
+    writer.write(output_reply(sessions.store_for_other_host(request).await?.into(), STDOUT)).await
 }
 
-/// Carries out the tunnel's purpose, and ends with an exit status. A tunnel uses the same messages as attaching to a terminal.
+/// Does what the user opened the tunnel for, and then sends an exit status. A tunnel reuses the `Attach*` messages, which were
+/// designed for attaching to a terminal.
 pub(super) async fn serve(
     mut tunnel: v1::TunnelStream,
     writer: &mut Writer,
     reader: FrameReader<RecvStream>,
     sessions: &Arc<Sessions>,
-) -> Served {
+) -> ServeResult {
     let open = tunnel.open.take().unwrap_or_default();
-    writer.write(reply(Message::Ready(v1::AttachReady::default()))).await?;
-    // A run is one start of the session. If no program runs in it now, the guard locks the session's directory.
+    writer.write(attach_reply(Response::Ready(v1::AttachReady::default()))).await?;
+    // A `session_run` stands for one start of the session's coding agent. If the coding agent is not running now, `dir_guard`
+    // holds a lock on the session's directory.
     let (session_run, dir_guard) = sessions.newest_run(&open.session_id).await?;
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
     let runs_command = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
-        Some(Purpose::Checkpoint(_)) => session_run.store_now().await?,
+        Some(Purpose::Checkpoint(_)) => session_run.checkpoint_now().await?,
+        // Restores the files as they were at the end of `turn`. A turn is one message to the coding agent, and the work that it
+        // causes.
         Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
         Some(Purpose::Port(port)) => {
             drop(dir_guard);
-            connect(port, writer, reader).await?;
+            forward_port(port, writer, reader).await?;
         }
         Some(Purpose::Exec(exec)) => {
             drop(dir_guard);
-            // This only prepares the command. Its API keys work for as long as `_route` is kept open.
-            let Exec { command, uid, route: _route } = session_run.exec(exec.command, tunnel).await?;
-            exit = run((command, uid), exec.size, writer, reader).await?;
+            // The command might call a language model through a proxy on this host, which holds the real API keys. The proxy
+            // accepts the command's requests only while this process holds a lock on a file. `_proxy_route_lock` holds that
+            // lock until the command has ended.
+            let Exec { command, uid, proxy_route_lock: _proxy_route_lock } =
+                session_run.prepare_exec(exec.command, tunnel).await?;
+            exit = run_command((command, uid), exec.size, writer, reader).await?;
         }
         None => {
-            return Err(StreamFailure::refused("session", "this agent does not know that kind of tunnel"));
+            return Err(StreamFailure::refused(
+                "session",
+                "this host agent does not know that kind of tunnel",
+            ));
         }
     }
-    writer.write(reply(Message::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
+    writer.write(attach_reply(Response::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
     if runs_command && let Ok((session_run, _dir_guard)) = sessions.newest_run(&open.session_id).await {
-        // The command may have changed files, so take a checkpoint. If that fails, the next checkpoint reports the failure, and the
-        // files stay on this host meanwhile.
-        session_run.store_now().await.ok();
+        // The command might have changed files, so take a checkpoint. If that fails, the next checkpoint reports the failure, and
+        // the files stay on this host meanwhile.
+        session_run.checkpoint_now().await.ok();
     }
     Ok(())
 }
 
 /// Connects the tunnel to a TCP port on this host's loopback interface, until either side closes.
-async fn connect(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>) -> Served {
+async fn forward_port(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>) -> ServeResult {
     let number = u16::try_from(port).unwrap_or(0);
     let loopback =
         [(std::net::Ipv4Addr::LOCALHOST, number).into(), (std::net::Ipv6Addr::LOCALHOST, number).into()];
-    let refused =
-        |_| StreamFailure::refused("session", &format!("nothing listens on port {port} of its host"));
+    let refused = |_| {
+        StreamFailure::refused("session", &format!("nothing listens on port {port} of the session's host"))
+    };
     let stream = TcpStream::connect::<&[std::net::SocketAddr]>(&loopback).await.map_err(refused)?;
     stream.set_nodelay(true).ok();
     let (from_port, to_port) = stream.into_split();
@@ -116,23 +133,24 @@ async fn connect(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>
     }
 }
 
-/// Our ends of a command's terminal or pipes.
+/// The file descriptors through which this process talks to a command: its side of the command's terminal or pipes.
 struct CommandIo {
     input: pipe::Sender,
     output: pipe::Receiver,
     /// The command's stderr; `None` with a terminal, which merges it into `output`.
-    errors: Option<pipe::Receiver>,
+    error_output: Option<pipe::Receiver>,
     /// The terminal's master side, kept for resizing.
     terminal: Option<OwnedFd>,
 }
 
-/// Starts the command on a new terminal of the given `size`, or on pipes without one. `uid` is the session's own Unix account, if any.
+/// Starts the command on a new terminal of the given `size`, or on pipes if `size` is `None`. `uid` is set if the session runs
+/// under a separate Unix account.
 fn spawn(
     (mut command, uid): (Command, Option<u32>),
     size: Option<v1::WindowSize>,
 ) -> io::Result<(Child, CommandIo)> {
-    let chown_stdio = |ends: &[BorrowedFd<'_>]| uid.map_or(Ok(()), |uid| account::chown_stdio(ends, uid));
-    let ends = if let Some(size) = size {
+    let chown_stdio = |fds: &[BorrowedFd<'_>]| uid.map_or(Ok(()), |uid| account::chown_stdio(fds, uid));
+    let command_io = if let Some(size) = size {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let master = rustix::pty::openpt(flags)?;
         rustix::pty::grantpt(&master)?;
@@ -144,68 +162,69 @@ fn spawn(
         command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
         let input = pipe::Sender::from_owned_fd_unchecked(master.try_clone()?)?;
         let output = pipe::Receiver::from_owned_fd_unchecked(master.try_clone()?)?;
-        CommandIo { input, output, errors: None, terminal: Some(master) }
+        CommandIo { input, output, error_output: None, terminal: Some(master) }
     } else {
-        let ((input, stdin), (stdout, output), (stderr, errors)) =
+        let ((input, stdin), (stdout, output), (stderr, error_output)) =
             (pipe::pipe()?, pipe::pipe()?, pipe::pipe()?);
         chown_stdio(&[stdin.as_fd(), stdout.as_fd(), stderr.as_fd()])?;
         command
             .stdin(Stdio::from(stdin.into_blocking_fd()?))
             .stdout(stdout.into_blocking_fd()?)
             .stderr(stderr.into_blocking_fd()?);
-        CommandIo { input, output, errors: Some(errors), terminal: None }
+        CommandIo { input, output, error_output: Some(error_output), terminal: None }
     };
-    Ok((command.spawn()?, ends))
+    Ok((command.spawn()?, command_io))
 }
 
 /// Runs the command and forwards its input and output, until it has exited or the user has disconnected.
-async fn run(
+async fn run_command(
     command: (Command, Option<u32>),
     size: Option<v1::WindowSize>,
     writer: &mut Writer,
     reader: FrameReader<RecvStream>,
 ) -> Result<v1::Exit, StreamFailure> {
-    let failed =
+    let to_failure =
         |error: io::Error| StreamFailure::refused("session", &format!("the command cannot be run: {error}"));
-    let (mut child, ends) = spawn(command, size).map_err(failed)?;
-    let abandoned = writer.send.stopped();
-    let (writer, ended) = (Mutex::new(writer), CancellationToken::new());
-    let waiting = async {
+    let (mut child, command_io) = spawn(command, size).map_err(to_failure)?;
+    let user_stopped_reading = writer.send.stopped();
+    let (writer, command_exited) = (Mutex::new(writer), CancellationToken::new());
+    let wait_for_exit = async {
         let status = child.wait().await;
-        ended.cancel();
-        status.map_err(failed)
+        command_exited.cancel();
+        status.map_err(to_failure)
     };
-    let running = async {
+    let run_to_end = async {
         tokio::try_join!(
-            waiting,
-            forward_output(Some(ends.output), STDOUT, &writer, &ended),
-            forward_output(ends.errors, STDERR, &writer, &ended)
+            wait_for_exit,
+            forward_output(Some(command_io.output), STDOUT, &writer, &command_exited),
+            forward_output(command_io.error_output, STDERR, &writer, &command_exited)
         )
     };
-    let ran = tokio::select! {
-        ran = running => ran,
-        () = forward_input(reader, ends.input, ends.terminal) => Err(StreamFailure::Closed),
-        _ = abandoned => Err(StreamFailure::Closed),
+    let result = tokio::select! {
+        result = run_to_end => result,
+        () = forward_input(reader, command_io.input, command_io.terminal) => Err(StreamFailure::Closed),
+        _ = user_stopped_reading => Err(StreamFailure::Closed),
     };
-    // If the command is still running, the user has disconnected. It gets SIGHUP, as at the end of an ssh connection.
+    // If the command is still running, the user has disconnected. Send the command SIGHUP, as at the end of an ssh connection.
     if let Some(group) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
         rustix::process::kill_process_group(group, Signal::HUP).ok();
     }
-    let (status, ..) = ran?;
+    let (status, ..) = result?;
     Ok(v1::Exit { code: status.code(), signal: status.signal(), ..v1::Exit::default() })
 }
 
-/// Sends what `from` yields to the user. Once `ended` is cancelled, a silence of [`DRAIN_TIMEOUT`] also counts as the end.
+/// Sends what `from` yields to the user. Once `command_exited` is cancelled, a silence of [`DRAIN_TIMEOUT`] counts as the end
+/// of the output.
 async fn forward_output(
     from: Option<impl AsyncRead + Unpin>,
     stderr: bool,
     writer: &Mutex<&mut Writer>,
-    ended: &CancellationToken,
-) -> Served {
+    command_exited: &CancellationToken,
+) -> ServeResult {
     let (Some(mut from), mut chunk) = (from, vec![0; CHUNK_BYTES]) else { return Ok(()) };
     loop {
         let quiet = async {
-            ended.cancelled().await;
+            command_exited.cancelled().await;
             tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
         // A terminal signals its end with a read error, so any error counts as the end of the output.
@@ -217,7 +236,7 @@ async fn forward_output(
         if length == 0 {
             return Ok(());
         }
-        writer.lock().await.write(output(Bytes::copy_from_slice(&chunk[..length]), stderr)).await?;
+        writer.lock().await.write(output_reply(Bytes::copy_from_slice(&chunk[..length]), stderr)).await?;
     }
 }
 

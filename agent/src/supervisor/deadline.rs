@@ -1,14 +1,19 @@
-//! Computes each runner's deadline: the time at which it must be dead unless the host hears from the leader again.
+//! Computes each runner's *deadline*: the time at which it must be dead unless the host hears from the Raft leader again. A
+//! *runner* is a command that the cluster runs.
 //!
-//! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. Deadlines are counted from the
-//! newest grant. Without contact with the leader, a `stop` runner is stopped after a time called its *hold*, and a `keep` runner keeps
-//! running. The runner's *shim*, the process that owns its terminal, enforces the deadline.
+//! The host agent (the daemon on each host) periodically renews the host's *lease*, the time for which the cluster counts the
+//! host as present. The leader answers each renewal with a *grant*, and deadlines are counted from the newest grant. Without
+//! contact with the leader, a runner with the policy `stop` is stopped after a time called its *hold*, and one with the policy
+//! `keep` keeps running. The runner's *shim*, the process that owns its terminal, enforces the deadline.
 //!
-//! Grants normally only move deadlines later. The exception is a *bounding grant*, which shortens them to the normal hold after cluster
-//! maintenance, or when the host is no longer the cluster's only one. Grants are valid for one *host epoch*, which lasts from the
-//! host's admission until the leader declares its runners dead.
+//! Grants normally only *raise* deadlines (move them later). The exception is a *bounding grant*, which *lowers* them to the
+//! normal hold. Deadlines exceed the normal hold in two cases: cluster maintenance extends all holds, and a cluster's only host
+//! has no deadlines at all. The leader sends a bounding grant when the maintenance ends, or when a second host joins.
 //!
-//! [`Core`] is the state of the supervisor, and `out` collects the effects that its caller must execute.
+//! Grants are valid for one *host epoch*, which lasts from the host's admission until the leader declares its runners dead.
+//!
+//! [`Core`] is the state of the *supervisor*, the part of the agent that decides what to start and stop. The functions here do no
+//! I/O: they add effects to `out`, and their caller executes those.
 
 use std::fmt;
 
@@ -21,29 +26,29 @@ use crate::epoch::RunnerKey;
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// The percentage of a hold that a runner may use. The leader waits 101 % before it declares the runner dead, so each of the two clocks
-/// may drift by 1 % (rule P5 in docs/protocol.md).
-const USED_PERCENT: u64 = 99;
+/// The percentage of its hold after which a runner must be dead. The leader waits for 101 % of the hold before it declares the
+/// runner dead, so the scheme tolerates a drift of 1 % in both the host's clock and the leader's (rule P5 in docs/protocol.md).
+const USABLE_HOLD_PERCENT: u64 = 99;
 
-/// A shim's deadline is raised only in steps of at least `hold / STEP_DIVISOR`. With a hold of 120 s that is 7.5 s: at a renewal every
-/// 2 s, every fourth deadline is sent, and the runner dies at most 7.5 s earlier than it has to.
+/// A shim's deadline is raised only in steps of at least `hold / STEP_DIVISOR`, which saves messages. With a hold of 120 s the
+/// step is 7.5 s. If the lease is renewed every 2 s, only every fourth deadline is sent, and a runner dies at most 7.5 s early.
 const STEP_DIVISOR: u64 = 16;
 
-/// The least time that must remain until the deadline for a runner to be started, in ns. A shim starts within milliseconds; with too
-/// little time a slow one would be killed before its first report. A fresh grant always leaves enough: even the shortest lease that a
-/// cluster may configure exceeds one renewal period by more than this.
+/// A runner is started only if more than this time remains until its deadline, in ns. A shim normally starts within milliseconds,
+/// but without a margin a slow shim would be killed before its first report. A fresh grant always leaves enough time: even the
+/// shortest configurable lease is longer than one renewal period plus this margin.
 const START_MARGIN_NS: u64 = 500_000_000;
 
-/// The `fence` field of a report names the mechanism that kills a runner's processes when its shim dies. This value means that the host
-/// has no such mechanism, so its runners count as `keep` (rule P11).
+/// The `fence` field of a runner's status report names the mechanism that kills the runner's processes when its shim dies. This
+/// value means that the host has no such mechanism, so its runners count as `keep` (rule P11).
 const FENCE_WEAK: &str = "weak";
 
-/// A time of CLOCK_BOOTTIME in ns at which a runner must be dead, or never.
+/// The time at which a runner must be dead, in ns of CLOCK_BOOTTIME, or [`Deadline::NEVER`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline(u64);
 
 impl Deadline {
-    /// No deadline: the runner keeps running without contact.
+    /// No deadline: the runner keeps running even without contact with the leader.
     pub const NEVER: Self = Self(u64::MAX);
 
     /// The deadline at `ns` nanoseconds of CLOCK_BOOTTIME.
@@ -83,7 +88,8 @@ impl fmt::Display for Deadline {
     }
 }
 
-/// Whether a runner keeps running without contact, or else for how long. The cluster fixes this when it places the runner (rule P9).
+/// What a runner does when its host loses contact with the leader: it keeps running (`keep`), or stops after `hold_ms`. The
+/// cluster decides this once, when it assigns the runner to a host (rule P9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DisconnectPolicy {
     pub keep: bool,
@@ -93,19 +99,22 @@ pub struct DisconnectPolicy {
 impl DisconnectPolicy {
     /// Reads the policy from a start request.
     #[must_use]
-    pub const fn of_start(start: &v1::RunnerStart) -> Self {
+    pub const fn from_start_request(start: &v1::RunnerStart) -> Self {
         Self { keep: start.keep, hold_ms: start.hold_ms }
     }
 }
 
-/// The deadline and the policy that a shim reports having.
+/// The deadline and the policy that a shim reports having. Despite the name, this is not the host's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ShimLease {
+pub struct DeadlineAndPolicy {
     pub deadline: Deadline,
-    pub terms: DisconnectPolicy,
+    pub policy: DisconnectPolicy,
 }
 
-/// The newest grant of the current host epoch, without any extension that a bounding grant has since cancelled.
+/// The newest grant of the current host epoch.
+///
+/// A grant can extend the holds, through `hold_extension_ns` or `unbounded`. If the grant answers a renewal that was sent before
+/// the latest bounding grant arrived, its extension is out of date. The agent then sets these two fields to 0 and `false`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcceptedGrant {
     /// When the agent sent the renewal that this grant answers, in ns of CLOCK_BOOTTIME. Deadlines are counted from this time.
@@ -119,36 +128,37 @@ pub struct AcceptedGrant {
 }
 
 impl AcceptedGrant {
-    /// The deadline that this grant gives one runner (rule P5). `acknowledged` says whether the runner's first `running` report is
-    /// committed. Until then the runner counts as `stop`, with the lease as its hold (rule P10).
+    /// The deadline that this grant gives one runner (rule P5). `acknowledged` says whether the runner's first `running` report
+    /// is committed. Until then the runner counts as `stop`, with the length of the lease as its hold (rule P10).
     #[must_use]
-    pub fn deadline(&self, terms: DisconnectPolicy, acknowledged: bool) -> Deadline {
-        if self.unbounded || (terms.keep && acknowledged) {
+    pub fn deadline(&self, policy: DisconnectPolicy, acknowledged: bool) -> Deadline {
+        if self.unbounded || (policy.keep && acknowledged) {
             return Deadline::NEVER;
         }
-        let hold_ns = if acknowledged { hold_ns(terms, self.lease_ns) } else { self.lease_ns };
-        let lifetime_ns = hold_ns.saturating_add(self.hold_extension_ns) / 100 * USED_PERCENT;
+        let hold_ns = if acknowledged { hold_ns(policy, self.lease_ns) } else { self.lease_ns };
+        let lifetime_ns = hold_ns.saturating_add(self.hold_extension_ns) / 100 * USABLE_HOLD_PERCENT;
         Deadline(self.renewal_sent_ns.saturating_add(lifetime_ns))
     }
 
     /// The deadline that a new runner starts with (rule P10).
     #[must_use]
-    pub fn first_deadline(&self, terms: DisconnectPolicy) -> Deadline {
+    pub fn first_deadline(&self, policy: DisconnectPolicy) -> Deadline {
         let acknowledged = false;
-        self.deadline(terms, acknowledged)
+        self.deadline(policy, acknowledged)
     }
 }
 
-/// The runner's hold in ns, but at least one lease: the leader never declares a runner dead sooner than that.
-fn hold_ns(terms: DisconnectPolicy, lease_ns: u64) -> u64 {
-    terms.hold_ms.saturating_mul(NS_PER_MS).max(lease_ns)
+/// The runner's hold in ns, but at least the length of the lease: the leader never declares a runner dead sooner than that.
+fn hold_ns(policy: DisconnectPolicy, lease_ns: u64) -> u64 {
+    policy.hold_ms.saturating_mul(NS_PER_MS).max(lease_ns)
 }
 
-/// What the supervisor knows about the deadline of one runner.
+/// What the supervisor knows about the deadline of one runner. Despite the name, this is not the host's lease: `entry.lease` is
+/// this per-runner state, whereas `core.lease` and `lease_ns` refer to the host's lease.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct RunnerLease {
+pub(super) struct DeadlineState {
     /// `None` until the start request or the shim has supplied the policy.
-    pub(super) terms: Option<DisconnectPolicy>,
+    pub(super) policy: Option<DisconnectPolicy>,
     /// Whether the cluster has committed the runner's first `running` report.
     pub(super) acknowledged: bool,
     /// The revision number of the first `running` report that this agent process saw.
@@ -161,11 +171,11 @@ pub(super) struct RunnerLease {
     confirmed: Option<Deadline>,
 }
 
-impl RunnerLease {
-    /// The lease of a runner whose start has been requested, but whose shim is not started yet: it has a policy and no deadline.
-    pub(super) const fn requested(terms: DisconnectPolicy) -> Self {
+impl DeadlineState {
+    /// The state for a runner whose start has been requested, but whose shim is not started yet: it has a policy and no deadline.
+    pub(super) const fn with_policy(policy: DisconnectPolicy) -> Self {
         Self {
-            terms: Some(terms),
+            policy: Some(policy),
             acknowledged: false,
             running_rev: None,
             target: None,
@@ -183,110 +193,113 @@ impl RunnerLease {
 
     /// Whether the runner needs no deadline, or its shim has confirmed a finite one that is no later than the target (rule P13).
     fn is_bounded(&self) -> bool {
-        match (self.terms, self.target, self.confirmed) {
-            (Some(terms), ..) if terms.keep && self.acknowledged => true,
+        match (self.policy, self.target, self.confirmed) {
+            (Some(policy), ..) if policy.keep && self.acknowledged => true,
             (Some(_), Some(target), Some(confirmed)) => confirmed.is_finite() && confirmed <= target,
             _ => false,
         }
     }
 
-    /// Whether to send `target` to the shim now: nothing was sent yet, or it is sufficiently later than what was (see
-    /// [`STEP_DIVISOR`]).
+    /// Whether to send `target` to the shim now. That is so if no deadline was sent yet, or if `target` is at least one step
+    /// later than the last deadline that was sent (see [`STEP_DIVISOR`]).
     fn is_worth_sending(&self, target: Deadline, lease_ns: u64) -> bool {
         let Some(sent) = self.sent else { return true };
         // A step size applies only between two finite deadlines. A change to `NEVER` is always sent.
         if target <= sent || !target.is_finite() {
             return target > sent;
         }
-        let hold_ns = match self.terms {
-            Some(terms) if self.acknowledged => hold_ns(terms, lease_ns),
+        let hold_ns = match self.policy {
+            Some(policy) if self.acknowledged => hold_ns(policy, lease_ns),
             _ => lease_ns,
         };
         target.0 - sent.0 >= hold_ns / STEP_DIVISOR
     }
 }
 
-/// Raises every deadline to what `granted` allows; never lowers one.
-pub(super) fn raise_all(core: &mut Core, granted: &AcceptedGrant, out: &mut Effects) {
+/// Raises every deadline to what `grant` allows; never lowers one.
+pub(super) fn raise_all_deadlines(core: &mut Core, grant: &AcceptedGrant, out: &mut Effects) {
     for (key, entry) in &mut core.runners {
-        raise(key, entry, granted, out);
+        raise(key, entry, grant, out);
     }
 }
 
-fn raise(key: &RunnerKey, entry: &mut RunnerEntry, granted: &AcceptedGrant, out: &mut Effects) {
-    let Some(deadline) = granted_deadline(entry, granted) else { return };
+fn raise(key: &RunnerKey, entry: &mut RunnerEntry, grant: &AcceptedGrant, out: &mut Effects) {
+    let Some(deadline) = granted_deadline(entry, grant) else { return };
     let lease = &mut entry.lease;
     let target = lease.target.map_or(deadline, |target| target.max(deadline));
     lease.target = Some(target);
-    if lease.is_worth_sending(target, granted.lease_ns) {
+    if lease.is_worth_sending(target, grant.lease_ns) {
         lease.sent = Some(target);
         out.push(Effect::SetDeadline { key: key.clone(), deadline: target, lower: false });
     }
 }
 
-/// Applies a bounding grant to every runner. It is the only message that lowers a deadline (rule P13).
-pub(super) fn bound_all(core: &mut Core, granted: &AcceptedGrant, out: &mut Effects) {
+/// Applies a bounding grant to every runner. Only such a grant lowers a deadline (rule P13).
+pub(super) fn apply_bounding_grant(core: &mut Core, grant: &AcceptedGrant, out: &mut Effects) {
     for (key, entry) in &mut core.runners {
         if entry.phase == Phase::Starting {
-            // The shim is still starting, possibly with a later deadline from an earlier grant. `on_shim_lease` lowers that deadline as
-            // soon as the shim answers; until then `is_bounded` is false for this runner.
-            entry.lease.target = entry.lease.terms.map(|terms| granted.first_deadline(terms));
+            // The shim is still starting, possibly with a later deadline from an earlier grant. `on_deadline_reported` lowers that
+            // deadline as soon as the shim answers; until then `is_bounded` is false for this runner.
+            entry.lease.target = entry.lease.policy.map(|policy| grant.first_deadline(policy));
             continue;
         }
-        let Some(deadline) = granted_deadline(entry, granted) else { continue };
+        let Some(deadline) = granted_deadline(entry, grant) else { continue };
         let lease = &mut entry.lease;
         let lower = lease.sent.is_none_or(|sent| deadline < sent)
             || lease.confirmed.is_none_or(|confirmed| deadline < confirmed);
         lease.target = Some(deadline);
-        if lower || lease.is_worth_sending(deadline, granted.lease_ns) {
+        if lower || lease.is_worth_sending(deadline, grant.lease_ns) {
             lease.sent = Some(deadline);
             out.push(Effect::SetDeadline { key: key.clone(), deadline, lower });
         }
     }
 }
 
-/// The deadline that `granted` gives this runner; `None` if it has no live shim, or while its policy is unknown.
-fn granted_deadline(entry: &RunnerEntry, granted: &AcceptedGrant) -> Option<Deadline> {
+/// The deadline that `grant` gives this runner; `None` if it has no live shim, or while its policy is unknown.
+fn granted_deadline(entry: &RunnerEntry, grant: &AcceptedGrant) -> Option<Deadline> {
     if entry.phase != Phase::Live {
         return None;
     }
-    let terms = entry.lease.terms?;
-    // Two more kinds of runner count as `keep`: an orphaned one, which a restored cluster does not know (rule P14), and one whose
-    // processes may outlive its shim (rule P11).
-    let keep = terms.keep || entry.orphaned || entry.report.fence == FENCE_WEAK;
-    Some(granted.deadline(DisconnectPolicy { keep, ..terms }, entry.lease.acknowledged || entry.orphaned))
+    let policy = entry.lease.policy?;
+    // Two more kinds of runner count as `keep`. One is an *orphaned* runner: the cluster was restored from a backup and does not
+    // know the runner (rule P14). The other is a runner whose processes might outlive its shim (rule P11).
+    let keep = policy.keep || entry.orphaned || entry.report.fence == FENCE_WEAK;
+    Some(grant.deadline(DisconnectPolicy { keep, ..policy }, entry.lease.acknowledged || entry.orphaned))
 }
 
-/// Whether every runner that may be running either has a confirmed, finite deadline or counts as `keep` and needs none (rule P13).
-pub(super) fn all_bounded(core: &Core) -> bool {
-    let mut running = core.runners.values().filter(|entry| entry.may_run());
+/// Whether every runner that might be running either has a confirmed, finite deadline or counts as `keep` and needs none (rule
+/// P13). Once that is so, the agent confirms to the leader that the bounding grant has taken effect.
+pub(super) fn are_all_bounded(core: &Core) -> bool {
+    let mut running = core.runners.values().filter(|entry| entry.might_be_running());
     running.all(|entry| entry.orphaned || entry.report.fence == FENCE_WEAK || entry.lease.is_bounded())
 }
 
-/// The deadline to start a runner with (rule P10). `None` if it may not start now: the request names a host epoch other than the
+/// The deadline to start a runner with (rule P10). `None` if it must not start now: the request names a host epoch other than the
 /// current one, there is no grant yet, or the newest grant leaves too little time.
 pub(super) fn start_deadline(core: &Core, start: &v1::RunnerStart) -> Option<Deadline> {
     let requested_epoch = start.host_epoch.as_ref().map(crate::epoch::Epoch::from);
     if requested_epoch.is_some() && requested_epoch != core.lease.host_epoch {
         return None;
     }
-    let deadline = core.lease.granted?.first_deadline(DisconnectPolicy::of_start(start));
+    let deadline = core.lease.newest_grant?.first_deadline(DisconnectPolicy::from_start_request(start));
     let grace_ns = start.kill_grace_ms.saturating_mul(NS_PER_MS);
-    // The leader may allow a host without runners to renew less often, so the grant of such an idle host may be old. There, a start
-    // needs time for two renewal periods and the runner's grace period for stopping.
-    let idle_ns = core.lease.idle_start_margin_ns().map_or(0, |margin_ns| margin_ns.saturating_add(grace_ns));
-    (deadline.ns() > core.lease.now_ns.saturating_add(START_MARGIN_NS.max(idle_ns))).then_some(deadline)
+    // The leader can allow an idle host, which has no runners, to renew less often, so its newest grant might be old. On such a
+    // host, the time left must cover two renewal periods plus the runner's grace period for stopping.
+    let idle_margin_ns =
+        core.lease.idle_start_margin_ns().map_or(0, |margin_ns| margin_ns.saturating_add(grace_ns));
+    (deadline.ns() > core.lease.now_ns.saturating_add(START_MARGIN_NS.max(idle_margin_ns)))
+        .then_some(deadline)
 }
 
-/// Handles a shim's report of its lease, which comes when the agent takes over a running shim, or in answer to [`Effect::SetDeadline`].
-/// `reported` is `None` if the shim did not answer.
-pub(super) fn on_shim_lease(
+/// Handles a shim's report of its deadline and policy. It comes when the agent takes over a running shim, or in answer to
+/// [`Effect::SetDeadline`]. `reported` is `None` if the shim did not answer.
+pub(super) fn on_deadline_reported(
     core: &mut Core,
     key: &RunnerKey,
-    reported: Option<ShimLease>,
+    reported: Option<DeadlineAndPolicy>,
     out: &mut Effects,
 ) {
-    let bounding = core.lease.is_bounding();
+    let is_bounding_grant_in_force = core.lease.is_bounding();
     let Some(entry) = core.runners.get_mut(key) else { return };
     let lease = &mut entry.lease;
     let Some(reported) = reported else {
@@ -295,25 +308,27 @@ pub(super) fn on_shim_lease(
         return;
     };
     lease.confirmed = Some(reported.deadline);
-    lease.terms.get_or_insert(reported.terms);
+    lease.policy.get_or_insert(reported.policy);
     match lease.target {
-        // The shim's deadline is too late: it was started before the bounding grant arrived, or at the same time.
-        Some(target) if bounding && reported.deadline > target => {
+        // The shim's deadline is later than the bounding grant allows, because the shim's start began before that grant was
+        // applied.
+        Some(target) if is_bounding_grant_in_force && reported.deadline > target => {
             lease.sent = Some(target);
             out.push(Effect::SetDeadline { key: key.clone(), deadline: target, lower: true });
         }
-        // The shim is behind. Record what it really has, so that the target is sent again.
+        // The shim's deadline is earlier than the target. Record it as the last one sent, so that the target is sent again.
         Some(target) if reported.deadline < target => lease.sent = Some(reported.deadline),
         Some(target) => lease.target = Some(target.max(reported.deadline)),
         None => (lease.target, lease.sent) = (Some(reported.deadline), Some(reported.deadline)),
     }
-    if let Some(granted) = core.lease.granted {
-        raise_one(core, key, &granted, out);
+    if let Some(grant) = core.lease.newest_grant {
+        raise_one(core, key, &grant, out);
     }
 }
 
-/// Records the revision of the first `running` report. Until the cluster acknowledges that report, even a `keep` runner has a deadline.
-pub(super) fn record_first_running(entry: &mut RunnerEntry) {
+/// Records the revision of the first `running` report. Until the cluster acknowledges that report, even a `keep` runner has a
+/// deadline.
+pub(super) fn record_first_running_report(entry: &mut RunnerEntry) {
     if entry.phase == Phase::Live && entry.lease.running_rev.is_none() {
         entry.lease.running_rev = Some(entry.report.rev);
     }
@@ -327,19 +342,19 @@ pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &
         return;
     }
     lease.acknowledged = true;
-    let is_keep = lease.terms.is_some_and(|terms| terms.keep);
+    let is_keep = lease.policy.is_some_and(|policy| policy.keep);
     if is_keep {
         // A `keep` runner has no deadline from now on, whether or not another grant arrives (rule P5).
         let (deadline, key) = (Deadline::NEVER, key.clone());
         (lease.target, lease.sent) = (Some(deadline), Some(deadline));
         out.push(Effect::SetDeadline { key, deadline, lower: false });
-    } else if let Some(granted) = core.lease.granted {
-        raise_one(core, key, &granted, out);
+    } else if let Some(grant) = core.lease.newest_grant {
+        raise_one(core, key, &grant, out);
     }
 }
 
-fn raise_one(core: &mut Core, key: &RunnerKey, granted: &AcceptedGrant, out: &mut Effects) {
+fn raise_one(core: &mut Core, key: &RunnerKey, grant: &AcceptedGrant, out: &mut Effects) {
     if let Some(entry) = core.runners.get_mut(key) {
-        raise(key, entry, granted, out);
+        raise(key, entry, grant, out);
     }
 }

@@ -1,15 +1,22 @@
-//! Applies the cluster's desired state to the runners on this host.
+//! Applies the cluster's desired state to the runners on this host. A *runner* is a command that the cluster runs. This code is
+//! part of the *supervisor*, which starts and stops runners inside the host agent, the daemon on each host.
 //!
-//! A *desired set* is a node's list of the runners that should run or stop on this host; each item is an *order*. A *full* set lists
-//! all runners of the host, and any other set lists only changes. Each set carries the Raft index of the state that it was built from,
-//! prefixed by the cluster's *incarnation*, a number that each restore raises. An *epoch* is one start of a runner, and is named by the
-//! index at which the runner was placed.
+//! A *desired set* is a list, sent by a cluster node, of the runners that should run or stop on this host; each item is an
+//! *order*. A *full* set lists all runners of the host, and any other set lists only changes.
 //!
-//! Before it starts a runner, the agent records a *start intent*: it creates the runner's directory and syncs the index to disk. Then
-//! it spawns the *shim*, the process that owns the runner's terminal. An epoch is *settled* once the cluster has acknowledged its end.
+//! Each set carries the *index* of the state that it was built from. An index is a pair: the cluster's *incarnation* (a number
+//! that each restore from a backup raises) and a position in the Raft log. An *epoch* is one start of a runner. It is identified
+//! by the index at which the cluster assigned the runner to a host, so the type [`Epoch`] is used for both indexes and epochs. A
+//! [`RunnerKey`] is a runner's id plus an epoch.
+//!
+//! Before it starts a runner, the agent records a *start intent*: it creates the runner's directory, and syncs the set's index
+//! to disk. Then it spawns the *shim*, the process that owns the runner's terminal. A start also needs a *lease*, the cluster's
+//! time-limited permission for this host to run runners. An epoch is *settled* once the cluster has acknowledged that it has
+//! ended.
 //!
 //! `Core` is the supervisor's state. The functions here do no I/O: they change the core and append the work to be done to `out`.
-//! `core.seen` is the highest index of any set so far, and `core.dirty` has the runners whose report must be sent again.
+//! `core.runners` has an entry for each epoch on this host that is not settled. `core.seen` is the highest index of any set so
+//! far, and `core.dirty` holds the runners whose status must be reported to the cluster again.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,15 +26,15 @@ use tracing::{info, warn};
 use super::deadline::{DisconnectPolicy, start_deadline};
 use super::effect::Effect;
 use super::entry::{DesiredState, Phase, REASON_NOT_WANTED, RunnerEntry};
-use super::halt::{self, execute_stop};
+use super::halt::{self, stop_if_requested};
 use super::{Core, Effects, STARTS_MAX};
 use crate::epoch::{Epoch, RunnerKey};
 
 /// Reason shown while a start waits for disk space.
 pub(super) const REASON_DISK_FULL: &str = "disk_full";
 
-/// Handles one frame of a desired set. A set may span several frames (`more`); the index in `core.seen` advances only with the last
-/// one.
+/// Handles one frame of a desired set. A set can span several frames, of which all but the last have `more` set. `core.seen`
+/// advances only with the last frame.
 pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effects) {
     let Some(index) = desired.index.as_ref().map(Epoch::from) else {
         warn!("a desired set without index is ignored");
@@ -37,40 +44,44 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
         warn!(%index, seen = %core.seen, "a desired set from an older incarnation is refused");
         return;
     }
+    // A *halt* is in progress: the agent has been told to stop all runners and exit, so orders no longer matter.
     if core.halt.is_some() {
         return;
     }
-    let stale = index < core.seen;
-    let mut set = core.partial.take().unwrap_or_default();
+    let is_stale = index < core.seen;
+    let mut set = core.partial_desired_list.take().unwrap_or_default();
     for mut order in desired.runners {
-        // `ran` says that the cluster has seen this epoch running here. The flag is ignored in a set that is older than one already
-        // applied.
-        order.ran &= !stale;
+        // `ran` says that the cluster has seen this epoch running here. A stale set, one that is older than a set already
+        // applied, is trusted neither for this flag nor to start runners.
+        order.ran &= !is_stale;
         match RunnerKey::from_wire(&order.runner, order.epoch.as_ref()) {
             Ok(key) => {
                 set.listed.insert(key.clone());
                 // A new incarnation cancels all starts that an earlier one had ordered.
-                let cancelled = key.epoch().incarnation < index.incarnation;
-                let may_start = !stale && key.epoch() <= index && !cancelled;
-                on_order(core, key.clone(), order, desired.full, may_start, &mut set.intents, out);
-                if cancelled {
-                    end_unstarted(core, key, out);
+                let is_cancelled = key.epoch().incarnation < index.incarnation;
+                let is_start_allowed = !is_stale && key.epoch() <= index && !is_cancelled;
+                on_order(core, key.clone(), order, desired.full, is_start_allowed, &mut set.intents, out);
+                if is_cancelled {
+                    fail_if_unstarted(core, key, out);
                 }
             }
             Err(error) => warn!(%error, "an order has an invalid runner id or epoch and is ignored"),
         }
     }
     if desired.more {
-        core.partial = Some(set);
+        core.partial_desired_list = Some(set);
         return;
     }
-    if desired.full && !stale {
-        remove_absent(core, &set.listed, index, out);
+    if desired.full && !is_stale {
+        stop_unlisted(core, &set.listed, index, out);
     }
-    let advanced = index > core.seen;
+    let has_index_advanced = index > core.seen;
     core.seen = core.seen.max(index);
-    if advanced || !set.intents.is_empty() {
-        out.push(Effect::RecordIntents { keys: set.intents, seen: core.durable_seen() });
+    if has_index_advanced || !set.intents.is_empty() {
+        // A restarted agent assumes that an epoch at or below the persisted index has already run, if it has no record of it. A
+        // *postponed* start (one that must be retried, for example because the disk is full) might have no record yet. So the
+        // persisted index is `core.seen`, lowered if necessary to stay below the epoch of every postponed start.
+        out.push(Effect::RecordIntents { keys: set.intents, seen: core.seen_index_to_persist() });
     }
 }
 
@@ -79,14 +90,15 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
 pub(super) struct PartialSet {
     /// The epochs that these frames list.
     listed: BTreeSet<RunnerKey>,
-    /// The runners to start. Their directories are created with the last frame, because only then may the set's index be synced to
-    /// disk.
+    /// The runners to start. Their start intents are recorded when the last frame arrives, because the set's index must not be
+    /// synced to disk before the set is complete.
     intents: Vec<RunnerKey>,
 }
 
-/// Discards a partly received set after the connection broke. Its starts wait for the next set.
-pub(super) fn drop_partial(core: &mut Core) {
-    for key in core.partial.take().unwrap_or_default().intents {
+/// Discards a partly received set after the connection broke. The starts that it ordered are postponed until [`retry_postponed`]
+/// runs.
+pub(super) fn discard_partial_set(core: &mut Core) {
+    for key in core.partial_desired_list.take().unwrap_or_default().intents {
         if let Some(entry) = core.runners.get_mut(&key).filter(|entry| entry.phase == Phase::RecordingIntent)
         {
             entry.phase = Phase::Postponed;
@@ -94,13 +106,13 @@ pub(super) fn drop_partial(core: &mut Core) {
     }
 }
 
-/// Handles one order. `full` says that it is part of a full set. A runner that is to start is added to `intents`.
+/// Handles one order. A runner that is to start is added to `intents`.
 fn on_order(
     core: &mut Core,
     key: RunnerKey,
     order: v1::DesiredRunner,
-    full: bool,
-    may_start: bool,
+    is_full_set: bool,
+    is_start_allowed: bool,
     intents: &mut Vec<RunnerKey>,
     out: &mut Effects,
 ) {
@@ -117,83 +129,95 @@ fn on_order(
             return;
         }
     };
+    // If the epoch has run but this host has only its start intent, then the rest of its record was lost, as after restoring the
+    // host from a backup.
     if order.ran && is_unexecuted_intent(core, &key) {
         core.runners.remove(&key);
         core.dirty.remove(&key);
         on_missing_directory(core, key, out);
     } else if core.runners.contains_key(&key) {
-        on_known(core, &key, want, order.start, may_start, intents, out);
+        on_order_for_known_epoch(core, &key, want, order.start, is_start_allowed, intents, out);
     } else if core.settled.contains(&key) {
-        // The cluster has acknowledged this end before. A full set that still lists the epoch comes from a restored or lagging node, so
-        // the end must be reported again.
-        if full {
+        // The cluster has already acknowledged that this epoch has ended. A full set that still lists it comes from a restored
+        // or lagging node, so the exit must be read from disk and reported again.
+        if is_full_set {
             out.push(Effect::RereadExit { key });
         }
     } else if order.ran {
         on_missing_directory(core, key, out);
     } else {
-        on_unknown(core, key, want, order.start, may_start, intents, out);
+        on_order_for_unknown_epoch(core, key, want, order.start, is_start_allowed, intents, out);
     }
 }
 
-/// Fails a start that an earlier incarnation ordered, since it will never get a lease. Reporting this end lets the cluster place the
-/// runner again (rule P30 in docs/protocol.md).
-fn end_unstarted(core: &mut Core, key: RunnerKey, out: &mut Effects) {
+/// Ends the epoch as failed if it has not started yet. This is for starts that an earlier incarnation ordered, which will never
+/// get a lease. Reporting the failure lets the cluster assign the runner to a host again (rule P30 in docs/protocol.md).
+fn fail_if_unstarted(core: &mut Core, key: RunnerKey, out: &mut Effects) {
     let is_waiting = |entry: &&mut RunnerEntry| {
         matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded)
     };
     if let Some(entry) = core.runners.get_mut(&key).filter(is_waiting) {
         entry.phase = Phase::EndingUnstarted;
+        // The runner had not started yet when a restore or a forced recovery raised the cluster's incarnation.
         let reason = "lease_expired: the cluster was recovered before it could start".to_owned();
         out.push(Effect::EndUnstarted { key, state: v1::RunnerState::Failed, reason });
     }
 }
 
-/// Whether this host has nothing of `key` but a start intent that was found on disk at startup and never executed.
+/// Whether all that this host has of `key` is a start intent that was found on disk when the agent started, and was never
+/// executed. Such an entry has no `start_request`, the part of an order that says what to run.
 fn is_unexecuted_intent(core: &Core, key: &RunnerKey) -> bool {
-    core.runners.get(key).is_some_and(|entry| entry.phase == Phase::IntentRecorded && entry.start.is_none())
+    core.runners
+        .get(key)
+        .is_some_and(|entry| entry.phase == Phase::IntentRecorded && entry.start_request.is_none())
 }
 
-/// Handles an order for an epoch that is on this host.
-fn on_known(
+/// Handles an order for an epoch that is in `core.runners`.
+fn on_order_for_known_epoch(
     core: &mut Core,
     key: &RunnerKey,
     want: DesiredState,
     start: Option<v1::RunnerStart>,
-    may_start: bool,
+    is_start_allowed: bool,
     intents: &mut Vec<RunnerKey>,
     out: &mut Effects,
 ) {
     let Some(entry) = core.runners.get_mut(key) else { return };
+    // An *orphaned* epoch is one that the cluster does not know. An order to run or stop the epoch shows that it does.
     if want != DesiredState::Gone {
         entry.orphaned = false;
     }
-    entry.want.escalate(want);
-    if entry.want == DesiredState::Run {
+    // The desired state only moves forward: from `Run` to `Stop` to `Gone`, which means that the cluster no longer has the
+    // epoch on this host.
+    entry.desired_state.escalate(want);
+    if entry.desired_state == DesiredState::Run {
         let Some(start) = start else { return };
-        entry.lease.terms.get_or_insert_with(|| DisconnectPolicy::of_start(&start));
+        // The policy says how long the runner keeps running when this host loses contact with the cluster.
+        entry.lease.policy.get_or_insert_with(|| DisconnectPolicy::from_start_request(&start));
         let is_waiting =
             matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded);
-        // After an agent restart it may be unknown whether the shim was spawned. The order is kept in case it was not, since the node
-        // does not send it twice.
-        let spawn_unknown = entry.phase == Phase::Starting && entry.start.is_none();
-        if !may_start || !(is_waiting || spawn_unknown) {
+        // After a restart, the agent might not know whether it had spawned the shim. The order is kept in case the shim still
+        // has to be spawned, since the node will not send the order again.
+        let is_spawn_uncertain = entry.phase == Phase::Starting && entry.start_request.is_none();
+        if !is_start_allowed || !(is_waiting || is_spawn_uncertain) {
             return;
         }
-        // An intent that was found on disk after a restart needs this order to start. It is recorded again, since its index may not
-        // have reached the disk.
-        if is_waiting && entry.start.is_none() && entry.phase != Phase::RecordingIntent {
+        // An intent that was found on disk after a restart has been waiting for this order. The intent is recorded again, since
+        // the agent might have stopped before it synced the index.
+        if is_waiting && entry.start_request.is_none() && entry.phase != Phase::RecordingIntent {
             entry.phase = Phase::RecordingIntent;
             intents.push(key.clone());
         }
-        // The cluster repeats the order when it has readmitted this host; the newer order replaces the earlier one (rule P10).
-        entry.start = Some(Box::new(start));
+        // The new start request replaces any earlier one, which might no longer be valid. A request becomes invalid when the
+        // cluster *fences* this host, that is, gives up on it after a long silence. When the host returns, the cluster repeats
+        // the order with a new request (rule P10).
+        entry.start_request = Some(Box::new(start));
         return;
     }
-    execute_stop(core, key, out);
+    stop_if_requested(core, key, out);
 }
 
-/// Marks an epoch as settled: its end is no longer reported and its shim may exit. Its output is kept.
+/// Marks an epoch as settled: the agent stops reporting it, and tells its shim to exit. The runner's output is kept.
 pub(super) fn settle(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     core.runners.remove(key);
     core.dirty.remove(key);
@@ -201,9 +225,9 @@ pub(super) fn settle(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     out.push(Effect::DismissShim { key: key.clone() });
 }
 
-/// Handles an epoch that the cluster has seen running here, but of which this host has no record, as after restoring the host from a
-/// backup. The epoch is never started again (rule P2). The agent makes sure that none of its processes is running, and then reports its
-/// end.
+/// Handles an epoch that the cluster has seen running here, but of which this host has no record, as after restoring the host
+/// from a backup. The epoch is never started again (rule P2). On `RereadExit`, the agent makes sure that none of the epoch's
+/// processes is running, and then reports that the epoch has ended.
 fn on_missing_directory(core: &mut Core, key: RunnerKey, out: &mut Effects) {
     warn!(runner = %key, "the runner ran on this host, but its directory is gone");
     core.settled.insert(key.clone());
@@ -211,18 +235,19 @@ fn on_missing_directory(core: &mut Core, key: RunnerKey, out: &mut Effects) {
 }
 
 /// Handles an order for an epoch of which this host has no record.
-fn on_unknown(
+fn on_order_for_unknown_epoch(
     core: &mut Core,
     key: RunnerKey,
     want: DesiredState,
     start: Option<v1::RunnerStart>,
-    may_start: bool,
+    is_start_allowed: bool,
     intents: &mut Vec<RunnerKey>,
     out: &mut Effects,
 ) {
-    if !may_start || key.epoch() <= core.forgotten_up_to {
-        // Either the epoch ran here and its directory was removed, or the set is outdated. Starting it could run it a second time.
-        warn!(runner = %key, seen = %core.seen, "a start order for an epoch that this host has already seen is ignored");
+    if !is_start_allowed || key.epoch() <= core.forgotten_up_to {
+        // Either the order is outdated, or the epoch is at or below `forgotten_up_to`. An epoch that old might have run here and
+        // had its directory removed since. Starting the epoch could run it a second time.
+        warn!(runner = %key, seen = %core.seen, "an order is ignored: it is outdated, or its epoch might have run already");
         return;
     }
     match (want, start) {
@@ -237,25 +262,29 @@ fn on_unknown(
             }
             core.runners.insert(key, entry);
         }
-        (DesiredState::Run, None) => warn!(runner = %key, "an order to run without a start is ignored"),
+        (DesiredState::Run, None) => {
+            warn!(runner = %key, "a start order that does not say what to run is ignored")
+        }
         (want, _) => {
-            // The epoch was stopped before its start reached this host. Its end is recorded on disk, so that no later set can start it.
+            // The cluster has stopped the epoch before the start order reached this host. An entry is created so that
+            // `stop_if_requested` can end the epoch. The end is recorded on disk, so no later set can start the epoch.
             let mut entry = RunnerEntry::new(&key, Phase::Postponed, None);
-            entry.want = want;
+            entry.desired_state = want;
             core.runners.insert(key.clone(), entry);
-            execute_stop(core, &key, out);
+            stop_if_requested(core, &key, out);
         }
     }
 }
 
-/// Stops the epochs that a full set at `index` does not list, but only those placed up to `index`: the sender cannot know later ones.
-/// Epochs of an earlier incarnation keep running as orphans, since a restored cluster may not know them (rule P14).
-fn remove_absent(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: Epoch, out: &mut Effects) {
-    let absent: Vec<RunnerKey> =
+/// Stops the epochs that a full set does not list. Epochs newer than the set's `index` are left alone, because the sender
+/// cannot know them. Epochs of an earlier incarnation are marked as *orphaned* and keep running, since a cluster that was
+/// restored from a backup might simply not know them (rule P14).
+fn stop_unlisted(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: Epoch, out: &mut Effects) {
+    let unlisted: Vec<RunnerKey> =
         core.runners.keys().filter(|key| !listed.contains(key) && key.epoch() <= index).cloned().collect();
-    for key in absent {
+    for key in unlisted {
         let Some(entry) = core.runners.get_mut(&key) else { continue };
-        // An end is reported until the cluster acknowledges it, even if the set does not list the epoch.
+        // An ended epoch is reported until the cluster acknowledges it, even if the set does not list it.
         if matches!(entry.phase, Phase::Ended | Phase::EndingUnstarted) {
             continue;
         }
@@ -264,21 +293,21 @@ fn remove_absent(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: Epoch, ou
             continue;
         }
         info!(runner = %key, %index, reason = REASON_NOT_WANTED, "the cluster no longer wants this epoch here");
-        entry.want.escalate(DesiredState::Gone);
+        entry.desired_state.escalate(DesiredState::Gone);
         if matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded) {
             core.runners.remove(&key);
             core.dirty.remove(&key);
             out.push(Effect::DiscardIntent { key });
         } else {
-            execute_stop(core, &key, out);
+            stop_if_requested(core, &key, out);
         }
     }
-    halt::finish_when_done(core, out);
+    halt::exit_if_halt_is_done(core, out);
 }
 
 fn mark_orphaned(key: &RunnerKey, entry: &mut RunnerEntry) {
     if !entry.orphaned {
-        warn!(runner = %key, "unknown to the cluster: quarantined as orphaned, it keeps running");
+        warn!(runner = %key, "the cluster does not know this runner; it is marked as orphaned and keeps running");
     }
     entry.orphaned = true;
 }
@@ -287,59 +316,63 @@ fn mark_orphaned(key: &RunnerKey, entry: &mut RunnerEntry) {
 pub(super) fn retry_postponed(core: &mut Core, out: &mut Effects) {
     let mut keys = Vec::new();
     for (key, entry) in &mut core.runners {
-        if entry.phase == Phase::Postponed && entry.start.is_some() {
+        if entry.phase == Phase::Postponed && entry.start_request.is_some() {
             entry.phase = Phase::RecordingIntent;
             entry.report.reason.clear();
             keys.push(key.clone());
         }
     }
     if !keys.is_empty() {
-        out.push(Effect::RecordIntents { keys, seen: core.durable_seen() });
+        out.push(Effect::RecordIntents { keys, seen: core.seen_index_to_persist() });
     }
 }
 
-/// Starts waiting runners, at most [`STARTS_MAX`] at a time. A runner keeps waiting while the host's lease leaves too little time to
-/// start it (rule P10).
-pub(super) fn start_waiting(core: &mut Core, out: &mut Effects) {
-    if core.lease.granted.is_none() {
+/// Starts waiting runners, at most [`STARTS_MAX`] at a time. A runner keeps waiting while the host's lease leaves too little
+/// time to start it (rule P10).
+pub(super) fn start_waiting_runners(core: &mut Core, out: &mut Effects) {
+    // A *grant* is the message with which the cluster gives or renews the lease.
+    if core.lease.newest_grant.is_none() {
         return;
     }
-    let mut without_lease = VecDeque::new();
-    while core.starting < STARTS_MAX {
-        let Some(key) = core.waiting.pop_front() else { break };
-        let is_waiting =
-            |entry: &&RunnerEntry| entry.phase == Phase::IntentRecorded && entry.want == DesiredState::Run;
+    let mut still_waiting = VecDeque::new();
+    while core.starting_count < STARTS_MAX {
+        let Some(key) = core.start_queue.pop_front() else { break };
+        let is_waiting = |entry: &&RunnerEntry| {
+            entry.phase == Phase::IntentRecorded && entry.desired_state == DesiredState::Run
+        };
         let Some(entry) = core.runners.get(&key).filter(is_waiting) else { continue };
-        let Some(start) = entry.start.clone() else { continue };
+        let Some(start) = entry.start_request.clone() else { continue };
+        // The shim kills the runner at this deadline, unless a later grant extends it.
         let Some(deadline) = start_deadline(core, &start) else {
-            without_lease.push_back(key);
+            still_waiting.push_back(key);
             continue;
         };
-        core.starting += 1;
+        core.starting_count += 1;
         if let Some(entry) = core.runners.get_mut(&key) {
             entry.phase = Phase::Starting;
             entry.lease.record_start(deadline);
         }
         out.push(Effect::Spawn { key, start, deadline });
     }
-    without_lease.append(&mut core.waiting);
-    core.waiting = without_lease;
+    still_waiting.append(&mut core.start_queue);
+    core.start_queue = still_waiting;
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::effect::RunnerEvent;
-    use super::super::world::{identity, key};
+    use super::super::world::{identity, runner_key};
     use super::super::{Inventory, on_runner};
     use super::*;
 
     #[test]
     fn p02_a_runner_that_ran_before_the_data_directory_was_restored_is_not_started_again() {
-        let unexecuted = key(1, Epoch::new(1, 3));
-        let inventory = Inventory { intended: vec![unexecuted.clone()], ..Inventory::default() };
+        let unexecuted = runner_key(1, Epoch::new(1, 3));
+        // The inventory is what the agent finds on disk when it starts.
+        let inventory = Inventory { not_started: vec![unexecuted.clone()], ..Inventory::default() };
         let (mut core, mut out) = (Core::new(identity(), inventory), Effects::new());
         let order = |index, ran| v1::DesiredRunner {
-            runner: key(1, Epoch::new(1, index)).runner().into(),
+            runner: runner_key(1, Epoch::new(1, index)).runner_id().into(),
             epoch: Some(Epoch::new(1, index).into()),
             want: v1::Want::Run.into(),
             start: Some(v1::RunnerStart::default()),
@@ -349,27 +382,29 @@ mod tests {
         let runners = vec![order(3, true), order(4, true), order(5, false)];
         let index = Some(Epoch::new(1, 6).into());
         on_desired(&mut core, v1::Desired { index, runners, full: true, ..Default::default() }, &mut out);
-        let (ran, new) = (key(1, Epoch::new(1, 4)), key(1, Epoch::new(1, 5)));
-        assert!(out.contains(&Effect::RereadExit { key: ran.clone() }), "{out:?}");
+        let (ran_before, new) = (runner_key(1, Epoch::new(1, 4)), runner_key(1, Epoch::new(1, 5)));
+        assert!(out.contains(&Effect::RereadExit { key: ran_before.clone() }), "{out:?}");
         assert!(
             out.contains(&Effect::RereadExit { key: unexecuted }),
-            "the order alone was in the backup: {out:?}"
+            "a runner of which the backup has only the start intent must not start again either: {out:?}"
         );
         let records_intent =
             |effect: &Effect| matches!(effect, Effect::RecordIntents { keys, .. } if *keys == [new.clone()]);
         assert!(out.iter().any(records_intent), "{out:?}");
-        let lost = v1::Observation { rev: 1000, ..super::super::blank_report(&ran, v1::RunnerState::Failed) };
-        on_runner(&mut core, &ran, RunnerEvent::ExitReread(lost), &mut out);
-        assert_eq!(core.report(&ran).map(v1::Observation::state), Some(v1::RunnerState::Failed));
+        // `rev` numbers the reports about an epoch. The agent uses 1000 for an exit that no shim has reported.
+        let exit_report =
+            v1::Observation { rev: 1000, ..super::super::blank_report(&ran_before, v1::RunnerState::Failed) };
+        on_runner(&mut core, &ran_before, RunnerEvent::ExitReread(exit_report), &mut out);
+        assert_eq!(core.report(&ran_before).map(v1::Observation::state), Some(v1::RunnerState::Failed));
     }
 
     #[test]
     fn p30_an_unexecuted_start_from_before_a_recovery_fails() {
-        let requested = key(1, Epoch::new(1, 3));
-        let inventory = Inventory { intended: vec![requested.clone()], ..Inventory::default() };
+        let requested = runner_key(1, Epoch::new(1, 3));
+        let inventory = Inventory { not_started: vec![requested.clone()], ..Inventory::default() };
         let (mut core, mut out) = (Core::new(identity(), inventory), Effects::new());
         let runners = vec![v1::DesiredRunner {
-            runner: requested.runner().into(),
+            runner: requested.runner_id().into(),
             epoch: Some(requested.epoch().into()),
             want: v1::Want::Run.into(),
             start: Some(v1::RunnerStart::default()),
@@ -382,12 +417,13 @@ mod tests {
 
     #[test]
     fn p10_a_start_interrupted_by_an_agent_crash_is_retried_if_no_shim_was_spawned() {
-        let at = Epoch::new(1, 5);
-        let key = key(1, at);
-        let inventory = Inventory { seen: at, undetermined: vec![key.clone()], ..Inventory::default() };
+        let epoch = Epoch::new(1, 5);
+        let key = runner_key(1, epoch);
+        // `undetermined` lists the epochs for which the restarted agent does not know whether a shim was spawned.
+        let inventory = Inventory { seen: epoch, undetermined: vec![key.clone()], ..Inventory::default() };
         let (mut core, mut out) = (Core::new(identity(), inventory), Effects::new());
         let order = v1::DesiredRunner {
-            runner: key.runner().into(),
+            runner: key.runner_id().into(),
             epoch: Some(key.epoch().into()),
             want: v1::Want::Run.into(),
             start: Some(v1::RunnerStart::default()),
@@ -396,6 +432,7 @@ mod tests {
         let index = Some(Epoch::new(1, 6).into());
         let desired = v1::Desired { index, runners: vec![order], full: true, ..Default::default() };
         on_desired(&mut core, desired, &mut out);
+        // The agent then finds no trace of a shim, which postpones the start.
         on_runner(&mut core, &key, RunnerEvent::StartDeferred { cause: "no trace".into() }, &mut out);
         out.clear();
         retry_postponed(&mut core, &mut out);

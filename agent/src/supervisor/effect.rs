@@ -1,28 +1,34 @@
-//! The effects that the core asks the shell to execute, and the events that the shell reports back. The *core* makes the agent's
-//! decisions without I/O, and the *shell* does the I/O for it.
+//! The messages between the two halves of the host agent. The *core* makes decisions without doing I/O, and returns them as
+//! effects. The *shell* executes the effects, and reports the results back as events.
 //!
-//! A *shim* is the process that owns one runner's terminal and outlives the agent. An *epoch* is one start of a runner. A *start
-//! intent* is the runner's directory, which the agent creates before it spawns the shim. The *link* is the agent's connection to a
-//! node.
+//! - A *runner* is a command that the cluster runs on this host.
+//! - An *epoch* is one start of a runner. A [`RunnerKey`] names a runner and one of its epochs.
+//! - A *shim* is the process that owns one runner's terminal and outlives the agent.
+//! - A *start intent* is the directory of an epoch. The agent creates it before spawning the shim, to record that it means to
+//!   start the runner.
+//! - The *link* is the agent's connection to a node of the cluster. On it, the agent regularly renews the host's *lease* to show
+//!   that the host is alive.
 
 use stratavore_proto::v1;
 
-use super::deadline::{Deadline, ShimLease};
+use super::deadline::{Deadline, DeadlineAndPolicy};
 use crate::epoch::{Epoch, RunnerKey};
 
-/// One command to the shell. The effects of one call are executed in order; results come back as inputs.
+/// One instruction to the shell. The effects that one call into the core returns are executed in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Send a message on the current link. Without a link the message is dropped, so only periodic messages are sent this way.
     Send(Box<v1::agent_message::Message>),
-    /// Create an empty directory for each key, then sync to disk `seen`, the Raft index up to which the agent has seen start requests.
-    /// Answered for each key by [`RunnerEvent::IntentRecorded`] or [`RunnerEvent::IntentFailed`].
+    /// Create a start intent for each key. Then sync `seen` to disk: the position in the Raft log up to which the agent has seen
+    /// start requests. (The type [`Epoch`] is used for any position in that log.) Answered for each key by
+    /// [`RunnerEvent::IntentRecorded`] or [`RunnerEvent::IntentFailed`].
     RecordIntents { keys: Vec<RunnerKey>, seen: Epoch },
     /// Start the shim, with a first `deadline` (see [`Effect::SetDeadline`]). Answered by [`RunnerEvent::Observed`],
     /// [`RunnerEvent::EndedUnstarted`] or [`RunnerEvent::StartDeferred`].
     Spawn { key: RunnerKey, start: Box<v1::RunnerStart>, deadline: Deadline },
-    /// Send the shim the time by which it must have killed its runner, unless a later time follows (rules P5, P11 in docs/protocol.md).
-    /// The shim moves its deadline to an earlier time only if `lower` is set (rule P13). Answered by [`RunnerEvent::LeaseReported`].
+    /// Send the shim a deadline: the time by which it must have killed its runner (rules P5, P11 in docs/protocol.md). The shim
+    /// always accepts a deadline that is later than its current one, but accepts an earlier deadline only if `lower` is set (rule
+    /// P13). Answered by [`RunnerEvent::DeadlineReported`].
     SetDeadline { key: RunnerKey, deadline: Deadline, lower: bool },
     /// Stop the runner with SIGINT, SIGTERM and SIGKILL in turn; `force` goes straight to SIGKILL. Idempotent.
     Stop { key: RunnerKey, force: bool, reason: String },
@@ -36,39 +42,42 @@ pub enum Effect {
     /// The cluster asks about an epoch that is no longer in memory: read its exit record from disk. Answered by
     /// [`RunnerEvent::ExitReread`].
     RereadExit { key: RunnerKey },
-    /// Sample the host and send a load report.
+    /// Measure the host's load and report it to the node.
     ReportLoad,
-    /// Connect to another node, and keep the current link until that node has answered (rule P17).
+    /// Connect to another node, and keep the current link until the new node has answered (rule P17).
     Failover(FailoverRequest),
-    /// Exit the agent: [`super::on_halt`] was called, and every runner has ended.
+    /// Exit the agent. This follows a request to halt (see [`super::on_halt`]), once every runner has ended.
     Exit(HaltCause),
 }
 
 /// A request to connect to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailoverRequest {
+    /// A description of the cause, for people to read.
     pub reason: String,
-    pub kind: FailoverCause,
+    pub cause: FailoverCause,
 }
 
 /// Why the agent looks for another node. In every case it uses the current link until another is established (rule P17).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverCause {
-    /// The node does not answer lease renewals. The failover is cancelled if it answers before the agent has introduced itself on a new
-    /// connection. The silent node is dialled again along with the others: it may have been restarted, which QUIC notices late.
+    /// The node does not answer lease renewals. The failover is cancelled if an answer still arrives before the agent has sent
+    /// its first message on a new connection. The silent node is dialled again along with the others, because it might have been
+    /// restarted, and QUIC is slow to notice that the old connection is dead.
     Unresponsive,
-    /// The node has no leader and advises the agent to leave. The agent switches only when another node has answered a lease renewal.
+    /// The node has no leader and advises the agent to use another node. The agent switches only when another node has answered a
+    /// lease renewal.
     NoLeader,
     /// The node is about to close the link.
     NodeStopping,
 }
 
-/// Why the agent ends.
+/// Why the agent stops its runners and exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HaltCause {
     /// Someone ran `stratavore-agent stop --runners` on this host.
     HostStopped,
-    /// The machine is shutting down: runners that may run elsewhere continue there.
+    /// The machine is shutting down. Runners that are allowed to move continue on other hosts.
     HostShutdown,
     /// The cluster removed this host (rule P18).
     Removed,
@@ -89,17 +98,18 @@ impl HaltCause {
 /// What the shell learnt about one runner.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RunnerEvent {
-    /// The runner's directory exists, and the Raft index of its start request is on disk.
+    /// The start intent exists, and the position `seen` of [`Effect::RecordIntents`] has been synced to disk.
     IntentRecorded,
-    /// The directory could not be made; nothing was started.
+    /// The start intent could not be created; nothing was started.
     IntentFailed { cause: String },
     /// The runner's state, from its shim or its exit record.
     Observed(v1::Observation),
     /// The connection to a running shim was lost and re-established.
-    Readopted(v1::Observation),
-    /// The shim's current deadline; `None` when the shim did not answer.
-    LeaseReported(Option<ShimLease>),
-    /// The end of an epoch that never started is on disk.
+    Reconnected(v1::Observation),
+    /// The shim reports its current deadline, and whether its runner keeps running or stops when the host loses contact with the
+    /// leader. [`DeadlineAndPolicy`] holds these two facts; it is not the host's lease. The value is `None` if the shim did not answer.
+    DeadlineReported(Option<DeadlineAndPolicy>),
+    /// It is now recorded on disk that the epoch has ended without ever having started.
     EndedUnstarted(v1::Observation),
     /// The shim could not be started for lack of a resource (disk, processes). Nothing runs, and the core tries again later.
     StartDeferred { cause: String },

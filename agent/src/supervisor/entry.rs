@@ -1,13 +1,15 @@
-//! What the supervisor keeps in memory about one epoch (one start of a runner): its phase, its desired state and its latest report.
-//! The supervisor is the part of the agent that decides what to start and stop.
+//! What the supervisor keeps in memory about one epoch: its phase, its desired state and its latest report. A *runner* is a
+//! command that the cluster runs, and an *epoch* is one start of it. The *supervisor* is the part of the host agent (the daemon
+//! on each host) that decides what to start and stop.
 //!
-//! A *shim* is the process that owns one runner's terminal and outlives the agent. A *start intent* is the runner's directory, which
-//! the agent creates before it spawns the shim. The *exit record* is the file there that says how the runner ended. A *lease* is the
-//! cluster's permission to run for some more time.
+//! A *shim* is the process that owns one runner's terminal and outlives the host agent. Before the host agent spawns a shim, it
+//! creates a directory for the epoch, called the *start intent*. The *exit record* is the file there that says how the runner
+//! ended. A *report* tells the cluster the runner's state. A *lease* is the cluster's permission for the host to keep its runners
+//! running for a limited time.
 
 use stratavore_proto::v1;
 
-use super::deadline::{DisconnectPolicy, RunnerLease, record_first_running};
+use super::deadline::{DeadlineState, DisconnectPolicy, record_first_running_report};
 use crate::epoch::RunnerKey;
 
 /// The phase of one epoch on this host. It only moves forward, except that a start that fails returns to `Postponed`.
@@ -17,7 +19,8 @@ pub(crate) enum Phase {
     Postponed,
     /// The start intent is being written to disk.
     RecordingIntent,
-    /// The start intent is on disk. The runner waits for its start request, for a lease, or for other starts to finish.
+    /// The start intent is on disk. The runner waits for a lease, for other starts to finish, or for the cluster to resend the
+    /// start request.
     IntentRecorded,
     /// The shim is being started.
     Starting,
@@ -29,7 +32,7 @@ pub(crate) enum Phase {
     Ended,
 }
 
-/// The desired state of one epoch. Monotonic: it never goes back within an epoch (rule P15 in docs/protocol.md).
+/// The desired state of one epoch. It only moves forward, from `Run` to `Stop` to `Gone` (rule P15 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DesiredState {
     Run,
@@ -43,7 +46,8 @@ pub(crate) enum DesiredState {
 }
 
 impl DesiredState {
-    /// Keeps the later of two desired states in the order `Run`, `Stop`, `Gone`. Of two stops, the first reason is kept.
+    /// Moves on to `other` if that comes later in the order `Run`, `Stop`, `Gone`. Two stops are merged: the first reason is
+    /// kept, and the result is forced if either is.
     pub(crate) fn escalate(&mut self, other: Self) {
         match (&mut *self, other) {
             (Self::Gone, _) | (_, Self::Run) => {}
@@ -54,7 +58,7 @@ impl DesiredState {
     }
 
     /// `(force, reason)` if the runner must be stopped.
-    pub(crate) fn stop(&self) -> Option<(bool, &str)> {
+    pub(crate) fn stop_request(&self) -> Option<(bool, &str)> {
         match self {
             Self::Run => None,
             Self::Stop { force, reason } => Some((*force, reason)),
@@ -69,38 +73,39 @@ pub(crate) const REASON_NOT_WANTED: &str = "not_wanted";
 #[derive(Debug, Clone)]
 pub(crate) struct RunnerEntry {
     pub(crate) phase: Phase,
-    pub(crate) want: DesiredState,
-    /// The start request. `None` for an intent that was found on disk, until the cluster sends the request again.
-    pub(crate) start: Option<Box<v1::RunnerStart>>,
+    pub(crate) desired_state: DesiredState,
+    /// The start request. `None` for a start intent that was found on disk, until the cluster sends the request again.
+    pub(crate) start_request: Option<Box<v1::RunnerStart>>,
     /// The latest report. Its revision number, `rev`, only grows.
     pub(crate) report: v1::Observation,
     /// The `force` flag of the last stop request that was sent to the shim, if any.
-    pub(crate) stop_sent: Option<bool>,
+    pub(crate) sent_stop_force: Option<bool>,
     /// The number of start attempts that failed for lack of a resource.
-    pub(crate) attempts: u32,
+    pub(crate) failed_starts: u32,
     /// Set if the cluster was restored from a backup and does not know this runner. The runner keeps running (rule P14).
     pub(crate) orphaned: bool,
     /// Highest revision that the cluster has acknowledged.
     pub(super) acked_rev: u64,
     /// What is known about the runner's deadline, the time at which it stops unless its lease is renewed.
-    pub(super) lease: RunnerLease,
+    pub(super) lease: DeadlineState,
 }
 
 impl RunnerEntry {
-    /// A fresh entry in `phase`, reported as starting, with revision 0.
+    /// A new entry in `phase`. Its report has the state `Starting` and revision 0.
     pub(crate) fn new(key: &RunnerKey, phase: Phase, start: Option<Box<v1::RunnerStart>>) -> Self {
         let report = blank_report(key, v1::RunnerState::Starting);
+        // The `DisconnectPolicy` says whether the runner stops or keeps running when the host loses contact with the cluster.
         let lease = start
             .as_deref()
-            .map(|start| RunnerLease::requested(DisconnectPolicy::of_start(start)))
+            .map(|start| DeadlineState::with_policy(DisconnectPolicy::from_start_request(start)))
             .unwrap_or_default();
         Self {
             phase,
-            want: DesiredState::Run,
-            start,
+            desired_state: DesiredState::Run,
+            start_request: start,
             report,
-            stop_sent: None,
-            attempts: 0,
+            sent_stop_force: None,
+            failed_starts: 0,
             orphaned: false,
             acked_rev: 0,
             lease,
@@ -108,31 +113,34 @@ impl RunnerEntry {
     }
 
     /// An entry for a report that came from the shim or from its exit record.
-    pub(crate) fn observed(report: v1::Observation) -> Self {
-        let phase = if is_final(&report) { Phase::Ended } else { Phase::Live };
+    pub(crate) fn from_report(report: v1::Observation) -> Self {
+        let phase = if is_end_report(&report) { Phase::Ended } else { Phase::Live };
         let mut entry = Self {
             phase,
-            want: DesiredState::Run,
-            start: None,
+            desired_state: DesiredState::Run,
+            start_request: None,
             report,
-            stop_sent: None,
-            attempts: 0,
+            sent_stop_force: None,
+            failed_starts: 0,
             orphaned: false,
             acked_rev: 0,
-            lease: RunnerLease::default(),
+            lease: DeadlineState::default(),
         };
-        record_first_running(&mut entry);
+        // A runner's `DisconnectPolicy` applies only after the cluster has acknowledged its first `Running` report. Until then,
+        // the runner stops if the lease runs out (rule P10). If the runner is live, this report counts as that first report, so
+        // record its revision.
+        record_first_running_report(&mut entry);
         entry
     }
 
-    /// Whether the shim may be running.
-    pub(crate) fn may_run(&self) -> bool {
+    /// Whether the shim might be running.
+    pub(crate) fn might_be_running(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Live)
     }
 }
 
 /// True when the report says that the epoch is over.
-pub(crate) fn is_final(report: &v1::Observation) -> bool {
+pub(crate) fn is_end_report(report: &v1::Observation) -> bool {
     matches!(report.state(), v1::RunnerState::Terminated | v1::RunnerState::Failed)
 }
 
@@ -140,7 +148,7 @@ pub(crate) fn is_final(report: &v1::Observation) -> bool {
 #[must_use]
 pub fn blank_report(key: &RunnerKey, state: v1::RunnerState) -> v1::Observation {
     v1::Observation {
-        runner: key.runner().to_owned(),
+        runner: key.runner_id().to_owned(),
         epoch: Some(key.epoch().into()),
         state: state.into(),
         ..Default::default()
@@ -154,14 +162,14 @@ mod tests {
     #[test]
     fn the_desired_state_only_escalates_and_keeps_the_first_reason() {
         let stop = |force, reason: &str| DesiredState::Stop { force, reason: reason.into() };
-        let mut want = DesiredState::Run;
-        want.escalate(stop(false, "first"));
-        want.escalate(DesiredState::Run);
-        want.escalate(stop(true, "second"));
-        want.escalate(stop(false, "third"));
-        assert_eq!(want, stop(true, "first"));
-        want.escalate(DesiredState::Gone);
-        want.escalate(stop(true, "late"));
-        assert_eq!(want, DesiredState::Gone);
+        let mut desired = DesiredState::Run;
+        desired.escalate(stop(false, "first"));
+        desired.escalate(DesiredState::Run);
+        desired.escalate(stop(true, "second"));
+        desired.escalate(stop(false, "third"));
+        assert_eq!(desired, stop(true, "first"));
+        desired.escalate(DesiredState::Gone);
+        desired.escalate(stop(true, "late"));
+        assert_eq!(desired, DesiredState::Gone);
     }
 }

@@ -1,9 +1,13 @@
-//! Tests of how the supervisor handles a fence (rule P3 in docs/protocol.md) and a failover to another node (rule P17).
+//! Tests of how the supervisor handles a fence (rule P3 in docs/protocol.md) and a failover to another node (rule P17). The
+//! *supervisor* is the part of the host agent that starts and stops *runners*, the commands that the cluster runs on the host.
 //!
-//! A *fence* is the leader's declaration, after a long silence of this host, that certain runners are dead; the fence *covers* those
-//! runners. It ends the *host epoch*, the period for which the host's lease could be renewed. A *link* is a connection to a node, and a
-//! *hello* is the agent's first message on it. `World` simulates the host and the cluster; its `core` is the
-//! supervisor, and each `step` carries out one effect that the supervisor has asked for.
+//! A host counts as present while it keeps renewing a lease with the cluster. A *host epoch* is one unbroken period of such
+//! renewals. After a long silence of the host, the leader ends the host epoch with a *fence*: a declaration that certain runners
+//! are dead. The fence *covers* those runners. A *hello* is the host agent's first message on a connection to a node.
+//!
+//! `World` simulates the host and the cluster. Its `core` is the supervisor, and each `step` carries out one effect that the
+//! supervisor has asked for. A `RunnerKey` identifies one start of a runner, by the runner's id and a number called its epoch
+//! (unrelated to the host epoch).
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message as FromNode;
@@ -12,81 +16,93 @@ use super::world::World;
 use super::{Effect, FailoverCause};
 use crate::epoch::RunnerKey;
 
+/// Tells the supervisor to start the runners that `World::launch` has added to the simulated cluster. The `Desired` message lists
+/// runners that the cluster wants on this host, either in full or, as here, as changes to the previous list.
+fn deliver_start_orders(world: &mut World) {
+    let is_full_list = false;
+    let desired = world.desired_set(is_full_list);
+    world.deliver(FromNode::Desired(desired));
+}
+
 /// A connected host on which `count` runners are running.
 fn world_with_runners(count: usize) -> (World, Vec<RunnerKey>) {
     let mut world = World::new();
     world.connect();
     let keys: Vec<_> = (0..count).map(|_| world.launch()).collect();
-    let is_full_list = false;
-    let desired = world.desired(is_full_list);
-    world.deliver(FromNode::Desired(desired));
+    deliver_start_orders(&mut world);
     while world.step() {}
-    assert_eq!(world.live().len(), count);
+    // `running_epochs` returns the `RunnerKey` of each running runner.
+    assert_eq!(world.running_epochs().len(), count);
     (world, keys)
 }
 
 #[test]
 fn p3_a_fence_kills_the_runners_it_covers_and_the_others_keep_running() {
     let (mut world, keys) = world_with_runners(2);
-    let covered = v1::RunnerEpoch { runner: keys[0].runner().into(), epoch: Some(keys[0].epoch().into()) };
+    // The host learns of a fence from a `Refused` message with the code "fenced".
+    let covered = v1::RunnerEpoch { runner: keys[0].runner_id().into(), epoch: Some(keys[0].epoch().into()) };
     let refused = v1::Refused { code: "fenced".into(), covered: vec![covered], ..Default::default() };
     world.deliver(FromNode::Refused(refused));
     let is_forced = world.effects.iter().any(|effect| matches!(effect, Effect::Stop { force: true, .. }));
     assert!(is_forced, "a fenced runner is killed without a grace period");
     while world.step() {}
-    assert_eq!(world.live().into_iter().collect::<Vec<_>>(), keys[1..]);
-    assert!(world.core.renewal(world.now_ns).is_none(), "an ended host epoch is not renewed");
-    let next_connection = 9;
-    let hello = world.core.hello(next_connection);
+    assert_eq!(world.running_epochs().into_iter().collect::<Vec<_>>(), keys[1..]);
+    assert!(world.core.begin_renewal(world.now_ns).is_none(), "an ended host epoch is not renewed");
+    let next_connection_id = 9;
+    let hello = world.core.hello(next_connection_id);
     assert_eq!(hello.host_epoch, None);
     let dead: Vec<_> = hello.runners.iter().filter(|report| report.reason == "host_fenced").collect();
     assert_eq!(dead.len(), 1);
-    assert_eq!(dead[0].runner, keys[0].runner());
+    assert_eq!(dead[0].runner, keys[0].runner_id());
 }
 
 #[test]
-fn p3_a_start_that_a_fence_covers_never_happens() {
+fn p3_a_runner_that_is_fenced_before_it_starts_is_never_started() {
     let mut world = World::new();
     world.connect();
     let key = world.launch();
-    let is_full_list = false;
-    let desired = world.desired(is_full_list);
-    world.deliver(FromNode::Desired(desired));
-    let covered = v1::RunnerEpoch { runner: key.runner().into(), epoch: Some(key.epoch().into()) };
+    deliver_start_orders(&mut world);
+    let covered = v1::RunnerEpoch { runner: key.runner_id().into(), epoch: Some(key.epoch().into()) };
     let refused = v1::Refused { code: "fenced".into(), covered: vec![covered], ..Default::default() };
     world.deliver(FromNode::Refused(refused));
     while world.step() {}
-    assert!(world.executed.is_empty() && world.live().is_empty());
+    assert!(world.execution_counts.is_empty() && world.running_epochs().is_empty());
 }
 
 #[test]
 fn p17_the_code_of_a_go_away_message_decides_the_failover_cause() {
-    for (code, kind) in [("no_leader", FailoverCause::NoLeader), ("stopping", FailoverCause::NodeStopping)] {
+    // With `GoAway`, a node asks the host agent to connect to another node.
+    for (code, cause) in [("no_leader", FailoverCause::NoLeader), ("stopping", FailoverCause::NodeStopping)] {
         let (mut world, _) = world_with_runners(0);
         world.deliver(FromNode::GoAway(v1::GoAway { code: code.into(), ..Default::default() }));
-        let requested = world
+        let is_failover_requested = world
             .effects
             .iter()
-            .any(|effect| matches!(effect, Effect::Failover(request) if request.kind == kind));
-        assert!(requested, "{code}");
+            .any(|effect| matches!(effect, Effect::Failover(request) if request.cause == cause));
+        assert!(is_failover_requested, "{code}");
     }
 }
 
 #[test]
-fn p17_a_replaced_link_causes_no_further_failover() {
+fn p17_a_go_away_message_for_a_replaced_connection_causes_no_failover() {
     let (mut world, _) = world_with_runners(0);
+    // The code "replaced" means that this host has already opened a newer connection.
     world.deliver(FromNode::GoAway(v1::GoAway { code: "replaced".into(), ..Default::default() }));
     assert!(!world.effects.iter().any(|effect| matches!(effect, Effect::Failover(_))), "{:?}", world.effects);
 }
 
 #[test]
-fn p17_a_hello_on_a_second_link_keeps_the_reports_queued_for_the_first() {
+fn p17_a_hello_on_a_second_connection_keeps_the_reports_queued_for_the_first() {
     let (mut world, keys) = world_with_runners(1);
-    while world.core.take_observed().is_some() {}
-    world.exit(&keys[0], "exited");
-    // The agent sends a hello on a second link, which is never established.
-    let second_connection = 7;
-    drop(world.core.hello(second_connection));
-    let observed = world.core.take_observed().expect("the present link still reports it");
-    assert_eq!(observed.runners[0].reason, "exited");
+    // The supervisor queues its reports about runners until they are sent to the node. Empty that queue.
+    while world.core.take_queued_reports().is_some() {}
+    world.end_runner(&keys[0], "exited");
+    // The supervisor builds a hello for a second connection, but that connection never replaces the first.
+    let second_connection_id = 7;
+    drop(world.core.hello(second_connection_id));
+    let reports = world
+        .core
+        .take_queued_reports()
+        .expect("the report of the exit is still queued for the first connection");
+    assert_eq!(reports.runners[0].reason, "exited");
 }

@@ -1,8 +1,10 @@
-//! Stops one runner, or *halts* the host, which means stopping all runners and then exiting the agent. A halt follows `stop --runners`,
-//! a shutdown of the machine, or the host's removal from the cluster (rule P18 in docs/protocol.md).
+//! Stops one runner (a command that this host runs for the cluster), or *halts* the host. In a halt, all runners are stopped and
+//! then the host agent (Stratavore's daemon on this host) exits. A halt is caused by `stratavore-agent stop --runners`, a
+//! shutdown of the machine, or the host's removal from the cluster (rule P18 in docs/protocol.md).
 //!
-//! A *shim* is the process that owns one runner's terminal and outlives the agent. [`Core`] is the state of the supervisor, and `out`
-//! collects the effects that its caller must execute.
+//! A *shim* is the process that owns one runner's terminal and outlives the agent. [`Core`] is the state of the supervisor, the
+//! part of the agent that manages the runners. The functions here do no I/O: they push effects to `out`, and the caller executes
+//! them.
 
 use stratavore_proto::v1;
 
@@ -16,57 +18,59 @@ use crate::epoch::RunnerKey;
 pub(super) struct Halt {
     cause: HaltCause,
     /// Whether [`Effect::Exit`] has been emitted.
-    finished: bool,
+    exit_emitted: bool,
 }
 
-/// Stops every runner and starts no new ones; [`Effect::Exit`] follows when nothing is running. This works without a connection to a
-/// node. If the host is removed during a halt, the removal becomes the halt's cause.
+/// Begins a halt: stops every runner and starts no new ones. [`Effect::Exit`] follows when nothing is running. This works without
+/// a connection to the cluster. If the host is removed during a halt, the removal becomes the halt's cause.
 pub fn on_halt(core: &mut Core, cause: HaltCause, reason: &str, out: &mut Effects) {
     match &mut core.halt {
-        Some(halt) if cause == HaltCause::Removed && !halt.finished => halt.cause = cause,
+        Some(halt) if cause == HaltCause::Removed && !halt.exit_emitted => halt.cause = cause,
         Some(_) => return,
-        None => core.halt = Some(Halt { cause, finished: false }),
+        None => core.halt = Some(Halt { cause, exit_emitted: false }),
     }
     let keys: Vec<RunnerKey> = core.runners.keys().cloned().collect();
     for key in keys {
         if let Some(entry) = core.runners.get_mut(&key) {
-            entry.want.escalate(DesiredState::Stop { force: false, reason: reason.to_owned() });
+            entry.desired_state.escalate(DesiredState::Stop { force: false, reason: reason.to_owned() });
         }
-        execute_stop(core, &key, out);
+        stop_if_requested(core, &key, out);
     }
-    finish_when_done(core, out);
+    exit_if_halt_is_done(core, out);
 }
 
-/// Emits [`Effect::Exit`], once, when every runner has ended. At a shutdown of the machine, a connected agent first waits until the
-/// cluster has acknowledged the ends, so that the runners can be restarted elsewhere without delay.
-pub(super) fn finish_when_done(core: &mut Core, out: &mut Effects) {
-    let Some(halt) = core.halt.as_mut().filter(|halt| !halt.finished) else { return };
-    // A runner's entry is removed when its end is acknowledged. The lease is up while the agent is connected.
-    let may_exit = halt.cause != HaltCause::HostShutdown || core.runners.is_empty() || !core.lease.is_up();
-    if may_exit && core.runners.values().all(|entry| entry.phase == Phase::Ended) {
-        halt.finished = true;
+/// During a halt, emits [`Effect::Exit`] once, when every runner has ended. At a shutdown of the machine, a connected agent first
+/// waits for the cluster to acknowledge that each runner has ended, so that the runners can be restarted elsewhere without delay.
+pub(super) fn exit_if_halt_is_done(core: &mut Core, out: &mut Effects) {
+    let Some(halt) = core.halt.as_mut().filter(|halt| !halt.exit_emitted) else { return };
+    // A runner is removed from `core.runners` when the cluster acknowledges that it has ended. `lease.is_link_up()` is true while the
+    // agent is connected to the cluster.
+    let awaits_acknowledgement =
+        halt.cause == HaltCause::HostShutdown && !core.runners.is_empty() && core.lease.is_link_up();
+    if !awaits_acknowledgement && core.runners.values().all(|entry| entry.phase == Phase::Ended) {
+        halt.exit_emitted = true;
         out.push(Effect::Exit(halt.cause));
     }
 }
 
 /// Stops the runner if its desired state says so, in the way that its phase requires. Idempotent.
-pub(super) fn execute_stop(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
+pub(super) fn stop_if_requested(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key) else { return };
-    let Some((force, reason)) = entry.want.stop() else { return };
+    let Some((force, reason)) = entry.desired_state.stop_request() else { return };
     let reason = reason.to_owned();
     match entry.phase {
-        // No shim has been started in these phases.
+        // No shim has been started in these phases. The *intent* is a record on disk that the agent writes before it starts one.
         Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded => {
             entry.phase = Phase::EndingUnstarted;
             out.push(Effect::EndUnstarted { key: key.clone(), state: v1::RunnerState::Terminated, reason });
         }
-        // A stop request is repeated only to turn it into a forced one.
-        Phase::Live if entry.stop_sent.is_none_or(|was_forced| force && !was_forced) => {
-            entry.stop_sent = Some(force);
+        // `sent_stop_force` holds the `force` flag of the last stop request. A request is repeated only to turn it into a forced one.
+        Phase::Live if entry.sent_stop_force.is_none_or(|was_forced| force && !was_forced) => {
+            entry.sent_stop_force = Some(force);
             out.push(Effect::Stop { key: key.clone(), force, reason });
         }
-        // A starting runner is stopped as soon as its shim answers. An ended one keeps its entry until the cluster acknowledges the
-        // end, because the cluster needs that report before it may start a replacement (rule P8).
+        // Nothing to do now. A starting runner is stopped as soon as its shim answers. An ended runner keeps its entry until the
+        // cluster acknowledges that it has ended, because the cluster must know this before it starts a replacement (rule P8).
         Phase::Starting | Phase::Live | Phase::EndingUnstarted | Phase::Ended => {}
     }
 }

@@ -8,8 +8,8 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message as ToNode;
 use stratavore_proto::v1::node_message::Message as FromNode;
 
-use super::lease_harness::MS;
-use super::world::{identity, key};
+use super::lease_harness::NS_PER_MS;
+use super::world::{identity, runner_key};
 use super::{
     Core, Effect, Effects, Inventory, LinkEvent, RunnerEvent, on_link, on_message, on_runner, on_tick,
 };
@@ -31,7 +31,7 @@ fn granted_core(idle_renew_ms: u32) -> Core {
 /// Runs the supervisor's timer at time `ms`, and returns the effects that it asks for.
 fn tick(core: &mut Core, ms: u64) -> Effects {
     let mut out = Effects::new();
-    on_tick(core, ms * MS, &mut out);
+    on_tick(core, ms * NS_PER_MS, &mut out);
     out
 }
 
@@ -50,22 +50,22 @@ fn renewal(out: &Effects) -> Option<v1::Renewal> {
 fn grant(core: &mut Core, renewal: Option<v1::Renewal>, idle_renew_ms: u32, ms: u64) -> Effects {
     let mut out = Effects::new();
     let grant = v1::Grant { renewal, idle_renew_ms, ..Default::default() };
-    on_message(core, FromNode::Grant(grant), ms * MS, &mut out);
+    on_message(core, FromNode::Grant(grant), ms * NS_PER_MS, &mut out);
     out
 }
 
 /// Delivers a start request at time `ms`, and reports that the runner's directory was created.
 fn request_start(core: &mut Core, ms: u64) -> Effects {
-    let (key, mut out) = (key(1, Epoch::new(1, 5)), Effects::new());
+    let (key, mut out) = (runner_key(1, Epoch::new(1, 5)), Effects::new());
     let runners = vec![v1::DesiredRunner {
-        runner: key.runner().into(),
+        runner: key.runner_id().into(),
         epoch: Some(key.epoch().into()),
         want: v1::Want::Run.into(),
         start: Some(v1::RunnerStart { kill_grace_ms: 3_000, ..Default::default() }),
         ..Default::default()
     }];
     let desired = v1::Desired { index: Some(key.epoch().into()), runners, ..Default::default() };
-    on_message(core, FromNode::Desired(desired), ms * MS, &mut out);
+    on_message(core, FromNode::Desired(desired), ms * NS_PER_MS, &mut out);
     on_runner(core, &key, RunnerEvent::IntentRecorded, &mut out);
     out
 }
@@ -73,7 +73,7 @@ fn request_start(core: &mut Core, ms: u64) -> Effects {
 /// The deadline of the started runner, in ms.
 fn spawn_deadline_ms(out: &Effects) -> Option<u64> {
     out.iter().find_map(|effect| match effect {
-        Effect::Spawn { deadline, .. } => Some(deadline.ns() / MS),
+        Effect::Spawn { deadline, .. } => Some(deadline.ns() / NS_PER_MS),
         _ => None,
     })
 }
@@ -104,15 +104,15 @@ fn p17_an_idle_host_that_gets_no_answer_fails_over_within_its_lease() {
 }
 
 #[test]
-fn p10_an_idle_host_starts_at_once_under_the_lease_that_it_has_and_renews() {
+fn p10_an_idle_host_starts_a_runner_at_once_under_its_current_lease_and_renews() {
     let mut core = granted_core(IDLE_MS);
     assert_eq!(spawn_deadline_ms(&request_start(&mut core, 7_000)), Some(14_850));
-    assert!(core.next_tick_ns() <= 7_000 * MS);
+    assert!(core.next_tick_ns() <= 7_000 * NS_PER_MS);
     let next = renewal(&tick(&mut core, 7_000));
     grant(&mut core, next, IDLE_MS, 7_000);
     assert_eq!(
         core.next_tick_ns(),
-        9_000 * MS,
+        9_000 * NS_PER_MS,
         "a host with a runner does not pause, even if the grant allows it"
     );
 }

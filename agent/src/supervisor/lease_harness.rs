@@ -1,28 +1,36 @@
-//! Test harness for leases: a leader, a host with its own clock, the host's shims, and the messages in flight between leader and host.
+//! Test harness for leases. It simulates the Raft leader, a host with its own clock, and the messages in flight between them.
 //!
-//! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. From each grant the supervisor
-//! ([`Core`]) derives a deadline for every runner, at which the runner's *shim* (the process that owns its terminal) kills it. A runner's
-//! *terms* say what happens without contact with the leader: a `keep` runner keeps running, and any other is stopped after a time called
-//! its *hold*. After the hold the leader may *fence* the runner: declare it dead and start it elsewhere.
+//! A *runner* is a command that the cluster runs on the host, and its *shim* is the process that owns its terminal. The host's
+//! *lease* is the time for which the host counts as present. The host agent (the daemon on the host) renews the lease
+//! periodically, and the leader answers each renewal with a *grant*. From each grant the host agent's *supervisor* ([`Core`], the
+//! code under test) derives a deadline for every runner. A shim kills its runner at that deadline.
 //!
-//! Grants are *unbounded* (they set no deadlines) for a cluster's only host, and *widened* (they extend every hold) during maintenance.
-//! Either is followed by a numbered *bounding phase*, which lasts until the host confirms normal deadlines.
+//! A runner's [`DisconnectPolicy`] says what happens without contact with the leader: a `keep` runner keeps running, and any
+//! other runner is stopped after a time called its *hold*. After the hold the leader is allowed to *fence* the runner: to declare
+//! it dead and start it elsewhere.
+//!
+//! There are two special kinds of grant. The only host of a cluster gets *unbounded* grants, which set no deadlines. During
+//! maintenance, hosts get *widened* grants, which extend every hold. When grants return to normal, the shims still have no
+//! deadline or an extended one. A numbered *bounding phase* then begins, and lasts until the host confirms that every shim has a
+//! deadline of the normal length.
+//!
+//! An `Epoch` is a Raft log index together with the cluster's *incarnation*, a restore counter that is always 1 here. A
+//! `RunnerKey` is a runner's id and the `Epoch` at which the runner was placed on the host.
 
 use std::collections::BTreeMap;
 
 use stratavore_proto::v1;
-use stratavore_proto::v1::agent_message::Message as ToNode;
-use stratavore_proto::v1::node_message::Message as FromNode;
+use stratavore_proto::v1::agent_message::Message as ToLeader;
+use stratavore_proto::v1::node_message::Message as ToHost;
 
-use super::deadline::{Deadline, DisconnectPolicy, ShimLease};
-use super::world::{identity, key};
+use super::deadline::{Deadline, DeadlineAndPolicy, DisconnectPolicy};
+use super::world::{identity, runner_key};
 use super::{
     Core, Effect, Effects, Inventory, LinkEvent, RunnerEvent, blank_report, on_link, on_message, on_runner,
 };
 use crate::epoch::{Epoch, RunnerKey};
 
-/// One millisecond, in nanoseconds.
-pub(super) const MS: u64 = 1_000_000;
+pub(super) const NS_PER_MS: u64 = 1_000_000;
 pub(super) const LEASE_MS: u64 = 15_000;
 /// How much a widened grant adds to every hold.
 pub(super) const WIDEN_MS: u64 = 60_000;
@@ -35,9 +43,10 @@ pub(super) struct Leader {
     pub(super) received_ms: Option<u64>,
     pub(super) unbounded: bool,
     pub(super) widened: bool,
-    /// The number of the bounding phase, while the host may still have extended deadlines.
-    pub(super) bounding: Option<u64>,
-    /// Runners whose `running` report is committed, each with the revision number of that report.
+    /// The number of the bounding phase that the host has yet to confirm. Until it does, its shims might have extended deadlines
+    /// or none. This is already set while grants are unbounded or widened, but only normal grants announce the phase to the host.
+    pub(super) bounding_phase: Option<u64>,
+    /// The runners that the host has reported as running, each with that report's sequence number (`rev`).
     pub(super) running: BTreeMap<RunnerKey, u64>,
 }
 
@@ -45,33 +54,37 @@ impl Leader {
     pub(super) fn on_renewal(&mut self, renewal: &v1::Renewal) -> v1::Grant {
         self.received_ms = Some(self.now_ms);
         let is_normal = !self.unbounded && !self.widened;
-        if is_normal && self.bounding == Some(renewal.bounded_phase) {
-            self.bounding = None;
+        // The host confirms a bounding phase by sending its number in `bounded_phase`.
+        if is_normal && self.bounding_phase == Some(renewal.bounded_phase) {
+            self.bounding_phase = None;
         }
-        let phase = self.bounding.filter(|_| is_normal);
+        let phase = self.bounding_phase.filter(|_| is_normal);
         v1::Grant {
             renewal: Some(renewal.clone()),
             unbounded: self.unbounded,
             bounding: phase.is_some(),
             widen_ms: if self.widened { WIDEN_MS } else { 0 },
             phase: phase.unwrap_or(0),
+            // How long a host without runners may wait before its next renewal.
             idle_renew_ms: 10_000,
         }
     }
 
-    /// Whether the leader may fence this runner now (rules P7, P9, P13 in docs/protocol.md).
-    pub(super) fn may_fence(&self, key: &RunnerKey, terms: DisconnectPolicy) -> bool {
-        let acknowledged = self.running.contains_key(key);
-        let Some(received_ms) = self.received_ms.filter(|_| !self.unbounded && self.bounding.is_none())
+    /// Whether the leader is allowed to fence this runner now (rules P7, P9, P13 in docs/protocol.md).
+    pub(super) fn may_fence(&self, key: &RunnerKey, policy: DisconnectPolicy) -> bool {
+        let is_known_running = self.running.contains_key(key);
+        let Some(received_ms) = self.received_ms.filter(|_| !self.unbounded && self.bounding_phase.is_none())
         else {
             return false;
         };
-        if terms.keep && acknowledged {
+        if policy.keep && is_known_running {
             return false;
         }
-        let hold_ms = if acknowledged { terms.hold_ms } else { LEASE_MS };
+        // A runner's own policy applies only once the leader knows that the runner is running. Until then, its hold is the length
+        // of one lease.
+        let hold_ms = if is_known_running { policy.hold_ms } else { LEASE_MS };
         let widen_ms = if self.widened { WIDEN_MS } else { 0 };
-        // The leader waits 1 % longer, because the host's clock may be slower.
+        // The leader waits 1 % longer, because the host's clock might be slower.
         self.now_ms > received_ms + (hold_ms + widen_ms) * 101 / 100
     }
 }
@@ -79,7 +92,7 @@ impl Leader {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shim {
     pub(super) deadline: Deadline,
-    pub(super) terms: DisconnectPolicy,
+    pub(super) policy: DisconnectPolicy,
 }
 
 #[derive(Debug)]
@@ -87,42 +100,44 @@ pub(super) struct Harness {
     pub(super) core: Core,
     pub(super) leader: Leader,
     pub(super) host_now_ns: u64,
-    /// The speed of the host's clock, in thousandths of the leader's.
-    pub(super) rate: u64,
-    pub(super) to_leader: Vec<ToNode>,
-    pub(super) to_host: Vec<FromNode>,
+    /// The speed of the host's clock, in thousandths of the speed of the leader's clock.
+    pub(super) clock_rate: u64,
+    pub(super) to_leader: Vec<ToLeader>,
+    pub(super) to_host: Vec<ToHost>,
     /// Shims that the supervisor has asked for and that have not started yet.
-    pub(super) starts: Vec<(RunnerKey, v1::RunnerStart, Deadline)>,
-    /// Deadlines on their way to the shims, each with whether it may lower the shim's current one.
+    pub(super) pending_starts: Vec<(RunnerKey, v1::RunnerStart, Deadline)>,
+    /// Deadlines on their way to the shims. The flag says whether the deadline is allowed to be earlier than the shim's current
+    /// deadline.
     pub(super) pending_deadlines: BTreeMap<RunnerKey, (Deadline, bool)>,
     pub(super) shims: BTreeMap<RunnerKey, Shim>,
-    /// Every runner that was launched, with its terms.
+    /// Every runner that was launched, with its disconnect policy.
     pub(super) placed: BTreeMap<RunnerKey, DisconnectPolicy>,
     /// The index of the newest entry in the Raft log. Each launch adds one.
-    pub(super) index: u64,
+    pub(super) last_log_index: u64,
     /// How many shims have reached their deadline and were killed.
-    pub(super) died: usize,
-    /// The number of bounding phases so far. Phase 1 is the one that follows unbounded grants.
-    pub(super) phases: u64,
+    pub(super) expired_shims: usize,
+    /// The highest number given to a bounding phase so far. It starts at 1, because that number is reserved for the phase that
+    /// follows unbounded grants, even in a test that has none.
+    pub(super) bounding_phase_count: u64,
 }
 
 impl Harness {
-    pub(super) fn new(rate: u64, unbounded: bool) -> Self {
-        let leader = Leader { unbounded, bounding: unbounded.then_some(1), ..Leader::default() };
+    pub(super) fn new(clock_rate: u64, unbounded: bool) -> Self {
+        let leader = Leader { unbounded, bounding_phase: unbounded.then_some(1), ..Leader::default() };
         let mut harness = Self {
             core: Core::new(identity(), Inventory::default()),
             leader,
-            host_now_ns: 1_000_000 * MS,
-            rate,
+            host_now_ns: 1_000_000 * NS_PER_MS,
+            clock_rate,
             to_leader: vec![],
             to_host: vec![],
-            starts: vec![],
+            pending_starts: vec![],
             pending_deadlines: BTreeMap::new(),
             shims: BTreeMap::new(),
             placed: BTreeMap::new(),
-            index: 10,
-            died: 0,
-            phases: 1,
+            last_log_index: 10,
+            expired_shims: 0,
+            bounding_phase_count: 1,
         };
         harness.connect();
         harness
@@ -133,16 +148,17 @@ impl Harness {
         let welcome = v1::Welcome {
             protocol: 1,
             incarnation: 1,
+            // The log position at which the cluster admitted this host.
             host_epoch: Some(v1::Epoch { incarnation: 1, index: 1 }),
             lease_ms: LEASE_MS,
             ..Default::default()
         };
         let now_ns = self.host_now_ns;
-        self.input(|core, out| on_link(core, LinkEvent::Up(Box::new(welcome)), now_ns, out));
+        self.drive_supervisor(|core, out| on_link(core, LinkEvent::Up(Box::new(welcome)), now_ns, out));
     }
 
-    /// Lets `feed` pass an event to the supervisor, and executes the resulting effects.
-    pub(super) fn input(&mut self, feed: impl FnOnce(&mut Core, &mut Effects)) {
+    /// Calls `feed`, which passes an event to the supervisor, and then executes the resulting effects.
+    pub(super) fn drive_supervisor(&mut self, feed: impl FnOnce(&mut Core, &mut Effects)) {
         let mut out = Effects::new();
         feed(&mut self.core, &mut out);
         self.execute(out);
@@ -152,12 +168,13 @@ impl Harness {
         for effect in effects {
             match effect {
                 Effect::Send(message) => self.to_leader.push(*message),
-                Effect::Spawn { key, start, deadline } => self.starts.push((key, *start, deadline)),
-                Effect::SetDeadline { key, deadline, lower } => {
-                    let lower = lower || self.pending_deadlines.get(&key).is_some_and(|queued| queued.1);
-                    self.pending_deadlines.insert(key, (deadline, lower));
+                Effect::Spawn { key, start, deadline } => self.pending_starts.push((key, *start, deadline)),
+                Effect::SetDeadline { key, deadline, lower: may_shorten } => {
+                    let may_shorten =
+                        may_shorten || self.pending_deadlines.get(&key).is_some_and(|queued| queued.1);
+                    self.pending_deadlines.insert(key, (deadline, may_shorten));
                 }
-                // The real agent writes its intent to start a runner to disk first. Here that succeeds at once.
+                // The real host agent writes its intent to start a runner to disk first. Here that succeeds at once.
                 Effect::RecordIntents { keys, .. } => {
                     for key in keys {
                         let mut out = Effects::new();
@@ -172,85 +189,89 @@ impl Harness {
 
     /// Places a new runner on the host, and delivers the start request.
     pub(super) fn launch(&mut self, keep: bool, hold_ms: u64) {
-        self.index += 1;
-        let key = key(self.index, Epoch::new(1, self.index));
+        self.last_log_index += 1;
+        let key = runner_key(self.last_log_index, Epoch::new(1, self.last_log_index));
         self.placed.insert(key.clone(), DisconnectPolicy { keep, hold_ms });
         let host_epoch = Some(v1::Epoch { incarnation: 1, index: 1 });
-        let order = v1::DesiredRunner {
-            runner: key.runner().into(),
+        let desired_runner = v1::DesiredRunner {
+            runner: key.runner_id().into(),
             epoch: Some(key.epoch().into()),
             want: v1::Want::Run.into(),
             start: Some(v1::RunnerStart { keep, hold_ms, host_epoch, ..Default::default() }),
             ..Default::default()
         };
-        let index = Some(v1::Epoch { incarnation: 1, index: self.index });
-        let desired = v1::Desired { index, full: false, runners: vec![order], more: false };
-        self.deliver(FromNode::Desired(desired));
+        let index = Some(v1::Epoch { incarnation: 1, index: self.last_log_index });
+        // `Desired` lists the runners that the host should run. With `full: false`, it lists only changes.
+        let desired = v1::Desired { index, full: false, runners: vec![desired_runner], more: false };
+        self.deliver(ToHost::Desired(desired));
     }
 
     /// Delivers a message from the leader to the supervisor.
-    pub(super) fn deliver(&mut self, message: FromNode) {
+    pub(super) fn deliver(&mut self, message: ToHost) {
         let now_ns = self.host_now_ns;
-        self.input(|core, out| on_message(core, message, now_ns, out));
+        self.drive_supervisor(|core, out| on_message(core, message, now_ns, out));
     }
 
     pub(super) fn advance(&mut self, ms: u64) {
         self.leader.now_ms += ms;
-        self.host_now_ns += ms * MS / 1000 * self.rate;
-        // Each shim has a kernel timer that kills it at its deadline.
+        self.host_now_ns += ms * NS_PER_MS / 1000 * self.clock_rate;
+        // Each shim has a kernel timer that kills the shim and its runner at the deadline.
         let (now_ns, before) = (self.host_now_ns, self.shims.len());
         self.shims.retain(|_, shim| shim.deadline.ns() > now_ns);
-        self.died += before - self.shims.len();
+        self.expired_shims += before - self.shims.len();
     }
 
-    /// Starts the `n`th requested shim (modulo their number), unless its deadline has passed.
-    pub(super) fn start(&mut self, n: usize) {
-        if self.starts.is_empty() {
+    /// Starts the shim at position `n` of the pending starts, unless its deadline has passed. `n` wraps around.
+    pub(super) fn start_shim(&mut self, n: usize) {
+        if self.pending_starts.is_empty() {
             return;
         }
-        let (key, start, deadline) = self.starts.remove(n % self.starts.len());
+        let (key, start, deadline) = self.pending_starts.remove(n % self.pending_starts.len());
         if deadline.ns() <= self.host_now_ns {
             return;
         }
-        let terms = DisconnectPolicy::of_start(&start);
-        self.shims.insert(key.clone(), Shim { deadline, terms });
+        let policy = DisconnectPolicy::from_start_request(&start);
+        self.shims.insert(key.clone(), Shim { deadline, policy });
         self.report_shim(&key);
     }
 
-    /// Delivers the shim's state and deadline to the supervisor, as after connecting to the shim or sending it a deadline.
+    /// Tells the supervisor the shim's state and deadline. On a real host this happens after the host agent has connected to the
+    /// shim or sent it a deadline.
     pub(super) fn report_shim(&mut self, key: &RunnerKey) {
         let Some(shim) = self.shims.get(key).copied() else { return };
         let report = v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) };
-        let lease = ShimLease { deadline: shim.deadline, terms: shim.terms };
-        self.input(|core, out| on_runner(core, key, RunnerEvent::Observed(report), out));
-        self.input(|core, out| on_runner(core, key, RunnerEvent::LeaseReported(Some(lease)), out));
+        let lease = DeadlineAndPolicy { deadline: shim.deadline, policy: shim.policy };
+        self.drive_supervisor(|core, out| on_runner(core, key, RunnerEvent::Observed(report), out));
+        self.drive_supervisor(|core, out| {
+            on_runner(core, key, RunnerEvent::DeadlineReported(Some(lease)), out)
+        });
     }
 
-    /// Delivers the `n`th pending deadline (modulo their number) to its shim.
+    /// Delivers the pending deadline at position `n` to its shim. `n` wraps around.
     pub(super) fn deliver_deadline(&mut self, n: usize) {
         let keys: Vec<RunnerKey> = self.pending_deadlines.keys().cloned().collect();
         let Some(key) = (!keys.is_empty()).then(|| keys[n % keys.len()].clone()) else { return };
-        let Some((deadline, lower)) = self.pending_deadlines.remove(&key) else { return };
+        let Some((deadline, may_shorten)) = self.pending_deadlines.remove(&key) else { return };
         if let Some(shim) = self.shims.get_mut(&key) {
-            shim.deadline = if lower { deadline } else { shim.deadline.max(deadline) };
+            shim.deadline = if may_shorten { deadline } else { shim.deadline.max(deadline) };
         }
         self.report_shim(&key);
     }
 
-    /// Queues the supervisor's unsent reports about its runners for the leader.
-    pub(super) fn report(&mut self) {
-        while let Some(observed) = self.core.take_observed() {
-            self.to_leader.push(ToNode::Observed(observed));
+    /// Moves the supervisor's unsent reports about its runners into `to_leader`.
+    pub(super) fn queue_reports(&mut self) {
+        while let Some(observed) = self.core.take_queued_reports() {
+            self.to_leader.push(ToLeader::Observed(observed));
         }
     }
 
-    pub(super) fn deliver_to_leader(&mut self, message: &ToNode) {
+    pub(super) fn deliver_to_leader(&mut self, message: &ToLeader) {
         match message {
-            ToNode::Renewal(renewal) => {
+            ToLeader::Renewal(renewal) => {
                 let grant = self.leader.on_renewal(renewal);
-                self.to_host.push(FromNode::Grant(grant));
+                self.to_host.push(ToHost::Grant(grant));
             }
-            ToNode::Observed(observed) => {
+            ToLeader::Observed(observed) => {
                 let mut runners = vec![];
                 for report in
                     observed.runners.iter().filter(|report| report.state() == v1::RunnerState::Running)
@@ -258,30 +279,31 @@ impl Harness {
                     let key = RunnerKey::from_wire(&report.runner, report.epoch.as_ref()).unwrap();
                     let Epoch { incarnation, index } = key.epoch();
                     runners.push(v1::ObservedKey {
-                        runner: key.runner().into(),
+                        runner: key.runner_id().into(),
                         epoch: Some(v1::Epoch { incarnation, index }),
                         rev: report.rev,
                     });
                     self.leader.running.insert(key, report.rev);
                 }
-                self.to_host.push(FromNode::ObservedAck(v1::ObservedAck { runners }));
+                self.to_host.push(ToHost::ObservedAck(v1::ObservedAck { runners }));
             }
             _ => {}
         }
     }
 
-    /// Simulates a crash and restart of the agent. The shims survive it.
+    /// Simulates a crash and restart of the host agent. The shims survive it.
     pub(super) fn crash(&mut self) {
         self.pending_deadlines.clear();
-        self.starts.clear();
+        self.pending_starts.clear();
         let observed = self
             .shims
             .keys()
             .map(|key| v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) })
             .collect();
-        let seen = Epoch::new(1, self.index);
-        self.core = Core::new(identity(), Inventory { seen, observed, ..Inventory::default() });
-        // Messages on the old process's links are dropped; those in flight to the leader arrive.
+        // The `Inventory` is what a new host agent finds on disk. `seen` is the newest log position that the old one had seen.
+        let seen = Epoch::new(1, self.last_log_index);
+        self.core = Core::new(identity(), Inventory { seen, reports: observed, ..Inventory::default() });
+        // Messages on their way to the crashed process are lost. Messages on their way to the leader still arrive.
         self.to_host.clear();
         for key in self.shims.keys().cloned().collect::<Vec<_>>() {
             self.report_shim(&key);
@@ -289,13 +311,13 @@ impl Harness {
         self.connect();
     }
 
-    /// Asserts that every runner that the leader may fence is dead (rule I1).
-    pub(super) fn check(&self) {
+    /// Asserts that every runner that the leader is allowed to fence is dead (rule I1).
+    pub(super) fn assert_fenceable_runners_are_dead(&self) {
         for (key, shim) in &self.shims {
-            let terms = self.placed[key];
+            let policy = self.placed[key];
             assert!(
-                !self.leader.may_fence(key, terms),
-                "{key} lives till {} at {}: {:?}",
+                !self.leader.may_fence(key, policy),
+                "the leader could fence {key}, which is alive: its deadline is {}, the host's time is {}, the leader is {:?}",
                 shim.deadline,
                 Deadline::at(self.host_now_ns),
                 self.leader

@@ -1,14 +1,22 @@
-//! Property tests of leases (rules P5, P10, P13 in docs/protocol.md). The network delays, reorders, repeats and loses messages, the
-//! agent crashes, and the clocks differ by 1 %. Whenever the leader may *fence* a runner (declare it dead and start it elsewhere), the
-//! runner must really be dead.
+//! Property tests of leases (rules P5, P10, P13 in docs/protocol.md). A host's *lease* is the time for which the Raft leader
+//! counts the host as present. A *runner* is a command that the cluster runs on the host. The tests check that a runner is really
+//! dead whenever the leader is allowed to *fence* it (declare it dead and start it elsewhere). They delay, reorder, repeat and
+//! lose messages, crash the *host agent* (the daemon on the host), and let the host's clock run up to 1 % faster or slower than
+//! the leader's.
 //!
-//! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. Each grant gives every runner a
-//! deadline, at which its *shim* (the process that owns its terminal) kills it. Without contact with the leader, a `stop` runner is
-//! stopped after a time called its *hold*, and a `keep` runner keeps running. Grants belong to a *host epoch*, one admission of the
-//! host to the cluster.
+//! The host agent renews the lease periodically, and the leader answers each renewal with a *grant*. From each grant the host
+//! agent derives a deadline for every runner. At that deadline, the runner is killed by its *shim*, the process that owns its
+//! terminal. Without contact with the leader, a `stop` runner is killed after a time called its *hold*, and a `keep` runner keeps
+//! running.
 //!
-//! During maintenance, grants extend (*widen*) all holds. For a cluster's only host they are *unbounded*: they set no deadline at all.
-//! When either condition ends, a *bounding* grant shortens the deadlines again. The host is *bounded* once its shims have confirmed that.
+//! There are two special kinds of grant. During announced maintenance of the cluster, grants are *widened*: they extend all
+//! holds. If the cluster has only one host, grants are *unbounded*: they set no deadlines. When grants return to normal, the
+//! leader sends *bounding* grants, which shorten the deadlines again. The host counts as *bounded* once it has confirmed that its
+//! shims have the shorter deadlines. Each such return is a numbered *bounding phase*. The leader's `bounding_phase` is the number
+//! that the host has yet to confirm, or `None` once the host is bounded. It is already set while grants are widened or unbounded.
+//!
+//! The code under test is the *supervisor*, the part of the host agent that manages runners. A [`Harness`] simulates the leader,
+//! the network and the shims around it.
 
 use proptest::prelude::*;
 use stratavore_proto::v1;
@@ -16,91 +24,94 @@ use stratavore_proto::v1::agent_message::Message as ToNode;
 use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::deadline::Deadline;
-use super::lease_harness::{Harness, LEASE_MS, MS};
+use super::lease_harness::{Harness, LEASE_MS, NS_PER_MS};
 use super::on_tick;
-use super::world::key;
+use super::world::runner_key;
 use crate::epoch::{Epoch, RunnerKey};
 
-/// Speeds of the host's clock, in thousandths of the leader's.
+/// Speeds of the host's clock, in thousandths of the speed of the leader's clock.
 const EXACT_CLOCK: u64 = 1000;
 const SLOW_CLOCK: u64 = 990;
 
-/// The kinds of grant that a test begins with.
+/// Values for an `unbounded` parameter. With `UNBOUNDED`, a test begins with unbounded grants. With `BOUNDED`, it begins with
+/// normal grants and a host that counts as bounded.
 const UNBOUNDED: bool = true;
 const BOUNDED: bool = false;
 
-/// The kinds of runner.
+/// Values for a `keep` parameter, which selects the kind of runner.
 const KEEP: bool = true;
 const STOP: bool = false;
 
-/// One step of a test. A `usize` selects one of the pending starts, deadlines or messages.
+/// One step of a test. A `usize` is an index, modulo the length, into the list of pending shims, deadlines or messages.
 #[derive(Debug, Clone)]
 enum Action {
     /// This many milliseconds pass.
     Advance(u64),
-    /// The agent's timer fires.
+    /// The host agent's timer fires.
     Tick,
-    /// Launches a runner: whether it is a `keep` runner, and its hold in milliseconds.
+    /// A runner is launched. The fields say whether it is a `keep` runner, and give its hold in milliseconds.
     Launch(bool, u64),
-    /// A shim that the agent has asked for starts.
-    Start(usize),
+    /// A shim starts. The host agent requested it earlier.
+    StartShim(usize),
     /// A new deadline reaches its shim.
     DeliverDeadline(usize),
-    /// The agent sends the reports about its runners.
-    Report,
-    ToLeader(usize),
+    /// The host agent sends its reports on the state of its runners.
+    SendReports,
+    DeliverToLeader(usize),
+    /// A message is delivered but also stays pending, so that it can arrive again.
     DuplicateToLeader(usize),
-    LoseToLeader(usize),
-    ToHost(usize),
+    LoseMessageToLeader(usize),
+    DeliverToHost(usize),
     DuplicateToHost(usize),
-    LoseToHost(usize),
-    Crash,
+    LoseMessageToHost(usize),
+    CrashHostAgent,
     /// Another host joins, so grants are no longer unbounded.
-    SecondHost,
+    SecondHostJoins,
     /// Maintenance begins (true) or ends.
     Maintenance(bool),
 }
 
-fn action() -> impl Strategy<Value = Action> {
-    let n = any::<usize>;
+fn any_action() -> impl Strategy<Value = Action> {
+    let index = any::<usize>;
     prop_oneof![
         6 => (1..9_000u64).prop_map(Action::Advance),
         1 => (9_000..90_000u64).prop_map(Action::Advance),
         8 => Just(Action::Tick),
         2 => (any::<bool>(), LEASE_MS..120_000).prop_map(|(keep, hold)| Action::Launch(keep, hold)),
-        3 => n().prop_map(Action::Start),
-        6 => n().prop_map(Action::DeliverDeadline),
-        3 => Just(Action::Report),
-        8 => n().prop_map(Action::ToLeader),
-        1 => n().prop_map(Action::DuplicateToLeader),
-        1 => n().prop_map(Action::LoseToLeader),
-        8 => n().prop_map(Action::ToHost),
-        1 => n().prop_map(Action::DuplicateToHost),
-        1 => n().prop_map(Action::LoseToHost),
-        1 => Just(Action::Crash),
-        1 => Just(Action::SecondHost),
+        3 => index().prop_map(Action::StartShim),
+        6 => index().prop_map(Action::DeliverDeadline),
+        3 => Just(Action::SendReports),
+        8 => index().prop_map(Action::DeliverToLeader),
+        1 => index().prop_map(Action::DuplicateToLeader),
+        1 => index().prop_map(Action::LoseMessageToLeader),
+        8 => index().prop_map(Action::DeliverToHost),
+        1 => index().prop_map(Action::DuplicateToHost),
+        1 => index().prop_map(Action::LoseMessageToHost),
+        1 => Just(Action::CrashHostAgent),
+        1 => Just(Action::SecondHostJoins),
         1 => any::<bool>().prop_map(Action::Maintenance),
     ]
 }
 
-fn take<T>(from: &mut Vec<T>, n: usize) -> Option<T> {
+/// Removes the element at index `n` modulo the length. Returns `None` if the list is empty.
+fn remove_nth<T>(from: &mut Vec<T>, n: usize) -> Option<T> {
     (!from.is_empty()).then(|| n % from.len()).map(|at| from.remove(at))
 }
 
-/// Performs one action, and then asserts that every runner that the leader may fence is dead.
-fn play(harness: &mut Harness, action: Action) {
+/// Performs one action, and then asserts that every runner that the leader is allowed to fence is dead.
+fn perform(harness: &mut Harness, action: Action) {
     match action {
         Action::Advance(ms) => harness.advance(ms),
         Action::Tick => {
             let now_ns = harness.host_now_ns;
-            harness.input(|core, out| on_tick(core, now_ns, out));
+            harness.drive_supervisor(|supervisor, effects| on_tick(supervisor, now_ns, effects));
         }
         Action::Launch(keep, hold_ms) => harness.launch(keep, hold_ms),
-        Action::Start(n) => harness.start(n),
+        Action::StartShim(n) => harness.start_shim(n),
         Action::DeliverDeadline(n) => harness.deliver_deadline(n),
-        Action::Report => harness.report(),
-        Action::ToLeader(n) => {
-            if let Some(message) = take(&mut harness.to_leader, n) {
+        Action::SendReports => harness.queue_reports(),
+        Action::DeliverToLeader(n) => {
+            if let Some(message) = remove_nth(&mut harness.to_leader, n) {
                 harness.deliver_to_leader(&message);
             }
         }
@@ -111,9 +122,9 @@ fn play(harness: &mut Harness, action: Action) {
                 harness.deliver_to_leader(&message);
             }
         }
-        Action::LoseToLeader(n) => drop(take(&mut harness.to_leader, n)),
-        Action::ToHost(n) => {
-            if let Some(message) = take(&mut harness.to_host, n) {
+        Action::LoseMessageToLeader(n) => drop(remove_nth(&mut harness.to_leader, n)),
+        Action::DeliverToHost(n) => {
+            if let Some(message) = remove_nth(&mut harness.to_host, n) {
                 harness.deliver(message);
             }
         }
@@ -124,43 +135,46 @@ fn play(harness: &mut Harness, action: Action) {
                 harness.deliver(message);
             }
         }
-        Action::LoseToHost(n) => drop(take(&mut harness.to_host, n)),
-        Action::Crash => harness.crash(),
-        Action::SecondHost => harness.leader.unbounded = false,
+        Action::LoseMessageToHost(n) => drop(remove_nth(&mut harness.to_host, n)),
+        Action::CrashHostAgent => harness.crash(),
+        Action::SecondHostJoins => harness.leader.unbounded = false,
         Action::Maintenance(on) => {
             if !harness.leader.unbounded && harness.leader.widened != on {
                 harness.leader.widened = on;
-                // Each change begins a numbered bounding phase. Until the host confirms that number, its deadlines may still be extended.
-                harness.phases += 1;
-                harness.leader.bounding = Some(harness.phases);
+                // The leader picks a new phase number both when maintenance begins and when it ends. So the host stops counting
+                // as bounded before a widened grant can extend its deadlines. The leader sends the number to the host only after
+                // the maintenance has ended.
+                harness.bounding_phase_count += 1;
+                harness.leader.bounding_phase = Some(harness.bounding_phase_count);
             }
         }
     }
-    harness.check();
+    harness.assert_fenceable_runners_are_dead();
 }
 
 #[test]
-fn p13_a_runner_starting_as_maintenance_ends_gets_a_normal_deadline_before_the_host_counts_as_bounded() {
-    use Action::{Advance, Launch, Maintenance, Start, Tick, ToHost, ToLeader};
+fn p13_a_runner_that_starts_as_maintenance_ends_gets_a_normal_deadline_before_the_host_counts_as_bounded() {
+    use Action::{Advance, DeliverToHost, DeliverToLeader, Launch, Maintenance, StartShim, Tick};
     let mut harness = Harness::new(SLOW_CLOCK, BOUNDED);
-    // The runner gets its deadline from an extended grant, and its shim starts after the bounding grant has arrived.
-    let widened = [Maintenance(true), Advance(1), Tick, Advance(1), ToLeader(0), Maintenance(false)];
-    let overlapping = [
+    // The runner gets its deadline from a widened grant, and its shim starts after the bounding grant has arrived.
+    let issue_widened_grant =
+        [Maintenance(true), Advance(1), Tick, Advance(1), DeliverToLeader(0), Maintenance(false)];
+    let start_runner_late = [
         Advance(2100),
         Tick,
-        ToHost(0),
+        DeliverToHost(0),
         Launch(STOP, LEASE_MS),
         Advance(2100),
-        ToLeader(0),
-        ToHost(0),
-        Start(0),
+        DeliverToLeader(0),
+        DeliverToHost(0),
+        StartShim(0),
     ];
-    for action in widened.into_iter().chain(overlapping).chain([Tick, ToLeader(0)]) {
-        play(&mut harness, action);
+    for action in issue_widened_grant.into_iter().chain(start_runner_late).chain([Tick, DeliverToLeader(0)]) {
+        perform(&mut harness, action);
     }
     for _ in 0..60 {
         harness.advance(5_000);
-        harness.check();
+        harness.assert_fenceable_runners_are_dead();
     }
 }
 
@@ -168,19 +182,19 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1024, ..ProptestConfig::default() })]
 
     #[test]
-    fn p5_p10_p13_a_runner_that_may_be_fenced_is_dead(
-        rate in 990..=1010u64,
+    fn p5_p10_p13_a_runner_is_dead_whenever_the_leader_is_allowed_to_fence_it(
+        clock_rate in 990..=1010u64,
         unbounded in any::<bool>(),
-        actions in proptest::collection::vec(action(), 1..160),
+        actions in proptest::collection::vec(any_action(), 1..160),
     ) {
-        let mut harness = Harness::new(rate, unbounded);
+        let mut harness = Harness::new(clock_rate, unbounded);
         for action in actions {
-            play(&mut harness, action);
+            perform(&mut harness, action);
         }
-        // And then the host is cut off permanently.
+        // From here on, no message is delivered.
         for _ in 0..60 {
             harness.advance(5_000);
-            harness.check();
+            harness.assert_fenceable_runners_are_dead();
         }
     }
 
@@ -194,59 +208,60 @@ proptest! {
         for (keep, hold_ms) in launches {
             harness.launch(keep, hold_ms.max(75_000));
             for _ in 0..3 {
-                round(&mut harness);
+                run_renewal_round(&mut harness);
             }
         }
         harness.leader.unbounded = false;
         for _ in 0..4 {
-            round(&mut harness);
+            run_renewal_round(&mut harness);
         }
-        prop_assert_eq!(harness.leader.bounding, None, "the leader counts the host as bounded");
+        prop_assert_eq!(harness.leader.bounding_phase, None, "the leader should count the host as bounded");
         harness.advance(outage_ms);
         for _ in 0..4 {
-            round(&mut harness);
+            run_renewal_round(&mut harness);
         }
-        prop_assert_eq!((harness.died, harness.shims.len()), (0, harness.placed.len()));
+        // No shim has expired, and every launched runner (`placed`) still has its shim.
+        prop_assert_eq!((harness.expired_shims, harness.shims.len()), (0, harness.placed.len()));
     }
 }
 
-/// Plays one renewal period in which every message arrives.
-fn round(harness: &mut Harness) {
-    play(harness, Action::Advance(2_000));
-    play(harness, Action::Tick);
+/// Simulates one renewal of the lease, during which every message arrives.
+fn run_renewal_round(harness: &mut Harness) {
+    perform(harness, Action::Advance(2_000));
+    perform(harness, Action::Tick);
     for _ in 0..3 {
-        while !harness.starts.is_empty() {
-            play(harness, Action::Start(0));
+        while !harness.pending_starts.is_empty() {
+            perform(harness, Action::StartShim(0));
         }
         while !harness.pending_deadlines.is_empty() {
-            play(harness, Action::DeliverDeadline(0));
+            perform(harness, Action::DeliverDeadline(0));
         }
-        play(harness, Action::Report);
+        perform(harness, Action::SendReports);
         while !harness.to_leader.is_empty() {
-            play(harness, Action::ToLeader(0));
+            perform(harness, Action::DeliverToLeader(0));
         }
         while !harness.to_host.is_empty() {
-            play(harness, Action::ToHost(0));
+            perform(harness, Action::DeliverToHost(0));
         }
     }
 }
 
 /// Returns a harness with one running runner, and the key of that runner.
-fn started(keep: bool, hold_ms: u64, unbounded: bool) -> (Harness, RunnerKey) {
+fn harness_with_runner(keep: bool, hold_ms: u64, unbounded: bool) -> (Harness, RunnerKey) {
     let mut harness = Harness::new(EXACT_CLOCK, unbounded);
     harness.launch(keep, hold_ms);
-    round(&mut harness);
+    run_renewal_round(&mut harness);
     let key = harness.shims.keys().next().unwrap().clone();
     (harness, key)
 }
 
 #[test]
-fn p5_a_stop_runner_lives_for_its_hold_and_a_kept_one_for_ever() {
-    let (harness, key) = started(STOP, 100_000, BOUNDED);
-    // The cluster acknowledged the runner within the round, so its deadline follows from its hold and not from the lease. 1 % is taken
-    // off for the difference between the clocks.
-    assert_eq!(harness.shims[&key].deadline.ns(), harness.host_now_ns + 99_000 * MS);
-    let (harness, key) = started(KEEP, 100_000, BOUNDED);
+fn p5_a_stop_runner_lives_for_its_hold_and_a_keep_runner_has_no_deadline() {
+    let (harness, key) = harness_with_runner(STOP, 100_000, BOUNDED);
+    // A new runner's deadline is only one lease away, until the leader acknowledges the runner's first report. That has already
+    // happened here, so the deadline is one hold away, minus 1 % to allow for a slow host clock.
+    assert_eq!(harness.shims[&key].deadline.ns(), harness.host_now_ns + 99_000 * NS_PER_MS);
+    let (harness, key) = harness_with_runner(KEEP, 100_000, BOUNDED);
     assert_eq!(harness.shims[&key].deadline, Deadline::NEVER);
 }
 
@@ -255,37 +270,42 @@ fn p10_until_its_first_report_is_acknowledged_a_runner_lives_for_one_lease_only(
     for keep in [false, true] {
         let mut harness = Harness::new(EXACT_CLOCK, BOUNDED);
         harness.launch(keep, 100_000);
-        assert!(harness.starts.is_empty(), "without a grant there is no deadline to start with");
-        play(&mut harness, Action::Tick);
-        play(&mut harness, Action::ToLeader(0));
-        play(&mut harness, Action::ToHost(0));
-        assert_eq!(harness.starts.len(), 1);
-        let (_, _, deadline) = &harness.starts[0];
-        assert_eq!(deadline.ns(), harness.host_now_ns + LEASE_MS * 99 / 100 * MS);
-        play(&mut harness, Action::Start(0));
+        assert!(
+            harness.pending_starts.is_empty(),
+            "a shim must not start before a grant has provided its deadline"
+        );
+        perform(&mut harness, Action::Tick);
+        perform(&mut harness, Action::DeliverToLeader(0));
+        perform(&mut harness, Action::DeliverToHost(0));
+        assert_eq!(harness.pending_starts.len(), 1);
+        let (_, _, deadline) = &harness.pending_starts[0];
+        assert_eq!(deadline.ns(), harness.host_now_ns + LEASE_MS * 99 / 100 * NS_PER_MS);
+        perform(&mut harness, Action::StartShim(0));
         // More grants arrive, but the runner's reports are lost, so none is acknowledged.
         for _ in 0..5 {
-            play(&mut harness, Action::Advance(2_000));
-            play(&mut harness, Action::Tick);
+            perform(&mut harness, Action::Advance(2_000));
+            perform(&mut harness, Action::Tick);
             harness.to_leader.retain(|message| matches!(message, ToNode::Renewal(_)));
             while !harness.to_leader.is_empty() {
-                play(&mut harness, Action::ToLeader(0));
+                perform(&mut harness, Action::DeliverToLeader(0));
             }
-            play(&mut harness, Action::ToHost(0));
-            play(&mut harness, Action::DeliverDeadline(0));
+            perform(&mut harness, Action::DeliverToHost(0));
+            perform(&mut harness, Action::DeliverDeadline(0));
         }
         let shim = harness.shims.values().next().unwrap();
-        assert_eq!(shim.deadline.ns(), harness.host_now_ns + LEASE_MS * 99 / 100 * MS);
+        assert_eq!(shim.deadline.ns(), harness.host_now_ns + LEASE_MS * 99 / 100 * NS_PER_MS);
     }
 }
 
+/// A *host epoch* identifies one admission of the host to the cluster. Like every epoch, it is a position in the Raft log: an
+/// `index`, and an `incarnation` that is always 1 here.
 #[test]
-fn p10_a_start_of_another_host_epoch_waits() {
+fn p10_a_start_request_for_another_host_epoch_is_not_executed() {
     let mut harness = Harness::new(EXACT_CLOCK, UNBOUNDED);
-    round(&mut harness);
-    let key = key(99, Epoch::new(1, 99));
-    let order = |host_epoch| v1::DesiredRunner {
-        runner: key.runner().into(),
+    run_renewal_round(&mut harness);
+    let key = runner_key(99, Epoch::new(1, 99));
+    let start_request = |host_epoch| v1::DesiredRunner {
+        runner: key.runner_id().into(),
         epoch: Some(key.epoch().into()),
         want: v1::Want::Run.into(),
         start: Some(v1::RunnerStart {
@@ -294,43 +314,44 @@ fn p10_a_start_of_another_host_epoch_waits() {
         }),
         ..Default::default()
     };
-    let desired = |index, host_epoch| v1::Desired {
-        index: Some(v1::Epoch { incarnation: 1, index }),
-        runners: vec![order(host_epoch)],
+    // `Desired` is the message that tells a host which runners it should run.
+    let desired_runners = |log_index, host_epoch| v1::Desired {
+        index: Some(v1::Epoch { incarnation: 1, index: log_index }),
+        runners: vec![start_request(host_epoch)],
         ..Default::default()
     };
-    // The host's own epoch is 1, so the order for epoch 7 must wait.
-    harness.deliver(FromNode::Desired(desired(99, 7)));
-    play(&mut harness, Action::Tick);
-    assert!(harness.starts.is_empty());
-    harness.deliver(FromNode::Desired(desired(100, 1)));
-    play(&mut harness, Action::Advance(2_000));
-    play(&mut harness, Action::Tick);
+    // The host's current epoch is 1, so the request for host epoch 7 must not start a shim.
+    harness.deliver(FromNode::Desired(desired_runners(99, 7)));
+    perform(&mut harness, Action::Tick);
+    assert!(harness.pending_starts.is_empty());
+    harness.deliver(FromNode::Desired(desired_runners(100, 1)));
+    perform(&mut harness, Action::Advance(2_000));
+    perform(&mut harness, Action::Tick);
     while !harness.to_leader.is_empty() {
-        play(&mut harness, Action::ToLeader(0));
+        perform(&mut harness, Action::DeliverToLeader(0));
     }
     while !harness.to_host.is_empty() {
-        play(&mut harness, Action::ToHost(0));
+        perform(&mut harness, Action::DeliverToHost(0));
     }
-    assert_eq!(harness.starts.len(), 1);
+    assert_eq!(harness.pending_starts.len(), 1);
 }
 
 #[test]
 fn p13_an_unbounded_grant_that_arrives_after_the_bounding_grant_changes_no_deadline() {
-    let (mut harness, key) = started(STOP, 100_000, UNBOUNDED);
+    let (mut harness, key) = harness_with_runner(STOP, 100_000, UNBOUNDED);
     assert_eq!(harness.shims[&key].deadline, Deadline::NEVER);
-    play(&mut harness, Action::Advance(2_000));
-    play(&mut harness, Action::Tick);
+    perform(&mut harness, Action::Advance(2_000));
+    perform(&mut harness, Action::Tick);
     harness.to_leader.retain(|message| matches!(message, ToNode::Renewal(_)));
-    play(&mut harness, Action::ToLeader(0));
-    let late = harness.to_host.remove(0);
+    perform(&mut harness, Action::DeliverToLeader(0));
+    let late_grant = harness.to_host.remove(0);
     harness.leader.unbounded = false;
-    round(&mut harness);
-    let bounded = harness.shims[&key].deadline;
-    assert!(bounded.is_finite());
-    harness.deliver(late);
+    run_renewal_round(&mut harness);
+    let bounded_deadline = harness.shims[&key].deadline;
+    assert!(bounded_deadline.is_finite());
+    harness.deliver(late_grant);
     assert!(harness.pending_deadlines.is_empty());
-    round(&mut harness);
+    run_renewal_round(&mut harness);
     assert!(harness.shims[&key].deadline.is_finite());
-    assert_eq!(harness.leader.bounding, None);
+    assert_eq!(harness.leader.bounding_phase, None);
 }

@@ -1,19 +1,26 @@
-//! Handles the *link*, which is the agent's connection to a node. That node is called the *gateway*. This module builds the agent's first
-//! message (the *hello*), checks the node's answer (the *welcome*), and dispatches every later message from the node.
+//! Handles the *link*, which is the host agent's connection to a node. That node is called the *gateway*. This module builds the
+//! agent's first message (the *hello*), checks the node's answer (the *welcome*), and dispatches every later message from the
+//! node. The functions update `Core`, the agent's state, and append the actions to carry out to `out`.
 //!
-//! A host holds a *lease*, which it keeps renewing over the link; `core.lease` also tracks whether the link is up. After a long silence
-//! the leader *fences* a host: it declares certain runners dead, and the fence is said to *cover* them. This ends the *host epoch*, the
-//! period for which the lease could be renewed. The cluster's *incarnation* is a number that each restore or forced recovery raises.
+//! - A *runner* is one command that the cluster runs. The agent sends the cluster a *report* (`v1::Observation`) of each runner's
+//!   state. Each new version of a report has a higher *revision* (`rev`). A runner's *epoch* identifies one start of the runner.
+//! - A host's *lease* is the time for which the cluster counts the host as present. The agent keeps renewing the lease over the
+//!   link. `core.lease` tracks both the lease and whether the link is up.
+//! - A runner can have a *deadline*, at which the host kills it. Each renewal of the lease postpones the deadline.
+//! - If a host is silent for too long, the leader *fences* it: the leader declares some of the host's runners dead. The fence is
+//!   said to *cover* those runners.
+//! - A *host epoch* lasts from the cluster's admission of a host until the host is fenced or reboots.
+//! - The cluster's *incarnation* is a number that increases with each restore from a backup and each forced recovery.
 
 use prost::Message as _;
 use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message;
 use tracing::{debug, info, warn};
 
-use super::desired::{drop_partial, on_desired};
+use super::desired::{discard_partial_set, on_desired};
 use super::effect::{Effect, FailoverCause, FailoverRequest, HaltCause};
-use super::entry::{DesiredState, is_final};
-use super::halt::{execute_stop, finish_when_done, on_halt};
+use super::entry::{DesiredState, is_end_report};
+use super::halt::{exit_if_halt_is_done, on_halt, stop_if_requested};
 use super::{Core, Effects, LIST_BYTES_MAX, lease, runner};
 use crate::epoch::RunnerKey;
 
@@ -23,13 +30,13 @@ const REASON_FENCED: &str = "host_fenced";
 /// The protobuf tag and length prefix of one report in a list.
 const REPORT_FRAMING_BYTES: usize = 4;
 
-/// Code of a refusal that ends the host epoch.
+/// Code of the refusal that tells a host that it was fenced, so that its host epoch has ended.
 const CODE_FENCED: &str = "fenced";
 
-/// Code of a GoAway after which the node closes the link.
+/// Code of a `GoAway` from a node that is stopping and will close the link. A `GoAway` asks the agent to use another node.
 const CODE_STOPPING: &str = "stopping";
 
-/// Code of a GoAway on a link that a newer link of this host has replaced.
+/// Code of a `GoAway` on a link that a newer link of this host has replaced.
 const CODE_REPLACED: &str = "replaced";
 
 /// A change of the link.
@@ -39,22 +46,27 @@ pub enum LinkEvent {
     Up(Box<v1::Welcome>),
     /// The link is gone. Runners keep running.
     Down,
-    /// Every node refuses this host's key: it was removed (rule P18).
+    /// Every node refuses this host's public key, because the host was removed from the cluster (rule P18).
     Revoked,
 }
 
 impl Core {
-    /// Builds the first frame of a connection, which lists every runner on this host (rule P14). Later changes are reported once the
-    /// link is up. Reports that are queued for an existing link stay queued, since the new connection may fail.
+    /// Builds the first frame of a connection, which lists every runner on this host (rule P14). Later changes are reported once
+    /// the link is up. `connection` is the sequence number of the new connection.
+    ///
+    /// The agent can try a new connection while its old link is still up. Reports that are queued for the old link then stay
+    /// queued, since the new connection may fail.
     pub fn hello(&mut self, connection: u64) -> v1::Hello {
-        // `dirty` holds the runners whose reports wait to be sent. The hello carries those reports.
-        if !self.lease.is_up() {
+        // `dirty` holds the runners whose reports are queued. Without an existing link the queue can be cleared, because the
+        // hello carries those reports.
+        if !self.lease.is_link_up() {
             self.dirty.clear();
         }
         v1::Hello {
             host_id: self.identity.host_id.clone(),
             cluster_id: self.identity.cluster_id.clone(),
             boot_id: self.identity.boot_id.clone(),
+            // A random id of this process of the agent.
             instance: self.identity.instance.clone(),
             connection,
             protocol_min: stratavore_proto::AGENT_PROTOCOL_MIN,
@@ -62,43 +74,50 @@ impl Core {
             facts: Some(self.identity.facts.clone()),
             // The highest position in the Raft log that this host has seen.
             seen: Some(self.seen.into()),
-            runners: truncate_to_frame(self.list()),
+            runners: truncate_to_frame(self.runner_reports()),
             host_epoch: self.lease.host_epoch.map(Into::into),
             version: self.identity.version.clone(),
-            // The incarnation that this host follows; the caller fills it in.
+            // After a restore, nodes of the old incarnation might still be running and starting runners on this host. The host
+            // must not take orders from two incarnations. So the caller normally replaces this 0 with the incarnation that the
+            // host has been taking orders from. Nodes of a later incarnation then refuse the hello. Once the old nodes have been
+            // silent for a while, the caller sends 0 instead, which lets a node of any incarnation accept the hello.
             follows: 0,
         }
     }
 
-    /// Checks whether the agent may use the node that sent this welcome.
+    /// Checks whether the agent is allowed to use the node that sent this welcome.
     ///
     /// # Errors
-    /// The reason, if the node is of an older incarnation (rule P1) or chose a protocol that this version does not speak.
+    /// Fails if the node's incarnation is older than one that this host has seen (rule P1), or if the node chose a protocol
+    /// version that this agent does not support.
     pub fn check_welcome(&self, welcome: &v1::Welcome) -> Result<(), String> {
         if welcome.incarnation < self.seen.incarnation {
             return Err(format!(
-                "the node is at incarnation {}, this host has seen {}: an older state of the cluster is not followed",
+                "the node is at incarnation {}, but this host has seen {} and refuses to return to an older state of the cluster",
                 welcome.incarnation, self.seen.incarnation
             ));
         }
-        let known = stratavore_proto::AGENT_PROTOCOL_MIN..=stratavore_proto::AGENT_PROTOCOL_MAX;
-        if !known.contains(&welcome.protocol) {
-            return Err(format!("the node chose protocol {}, this agent speaks {known:?}", welcome.protocol));
+        let supported = stratavore_proto::AGENT_PROTOCOL_MIN..=stratavore_proto::AGENT_PROTOCOL_MAX;
+        if !supported.contains(&welcome.protocol) {
+            return Err(format!(
+                "the node chose protocol {}, but this agent speaks {supported:?}",
+                welcome.protocol
+            ));
         }
         Ok(())
     }
 }
 
-/// Truncates the list of reports so that it fits in one frame. Running runners come first, because the leader must know them to
-/// readmit a fenced host (rule P3). The other runners are reported as soon as the link is up; until then the cluster at worst shows them
-/// as `lost` (rule P14).
+/// Truncates the list of reports so that it fits in one frame. Running runners come first: before the leader admits a fenced host
+/// again, it must check that no covered runner still runs (rule P3). The omitted runners are reported as soon as the link is up.
+/// Until then, the cluster at worst shows them in the state `lost` (rule P14).
 fn truncate_to_frame(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
     let size = |report: &v1::Observation| report.encoded_len() + REPORT_FRAMING_BYTES;
     if list.iter().map(size).sum::<usize>() <= LIST_BYTES_MAX {
         return list;
     }
-    // `is_final` is true for the report of an ended runner, so those sort last.
-    list.sort_by_key(is_final);
+    // The reports of ended runners sort last.
+    list.sort_by_key(is_end_report);
     let mut bytes = 0;
     let fitting = list.iter().take_while(|report| {
         bytes += size(report);
@@ -113,30 +132,31 @@ fn truncate_to_frame(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
 pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Effects) {
     core.lease.now_ns = now_ns;
     match event {
-        // The node sends the set of runners that it wants on this host (`desired`) in parts. Whenever the link changes, `drop_partial`
-        // discards a set that is incomplete.
+        // The node sends the set of runners that it wants on this host (`desired`) in several messages. Whenever the link
+        // changes, a set that has arrived only in part is discarded.
         LinkEvent::Up(welcome) => {
-            drop_partial(core);
-            if core.lease.is_up() {
-                // Reports that were sent on the old link after the new link's hello may have been lost.
+            discard_partial_set(core);
+            if core.lease.is_link_up() {
+                // Reports that were sent on the old link after the new link's hello might have been lost.
                 let unacknowledged =
                     core.runners.iter().filter(|(_, entry)| entry.acked_rev < entry.report.rev);
                 core.dirty.extend(unacknowledged.map(|(key, _)| key.clone()));
             }
             // If the hello could not list every runner, all of them are reported again.
-            if truncate_to_frame(core.list()).len() < core.runners.len() {
+            if truncate_to_frame(core.runner_reports()).len() < core.runners.len() {
                 core.dirty.extend(core.runners.keys().cloned());
             }
-            core.lease.connect(&welcome, now_ns);
+            core.lease.on_link_up(&welcome, now_ns);
             if let Some(desired) = welcome.desired {
                 on_desired(core, desired, out);
             }
         }
         LinkEvent::Down => {
-            drop_partial(core);
-            core.lease.disconnect();
-            // An agent that is shutting down no longer waits for the cluster to acknowledge the ends of its runners.
-            finish_when_done(core, out);
+            discard_partial_set(core);
+            core.lease.on_link_down();
+            // In a *halt*, the agent stops every runner and then exits. Without a link, it no longer waits for the cluster to
+            // acknowledge that the runners have ended.
+            exit_if_halt_is_done(core, out);
         }
         LinkEvent::Revoked => on_halt(core, HaltCause::Removed, HaltCause::Removed.reason(), out),
     }
@@ -152,21 +172,22 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Effe
                 on_acknowledged(core, &acked, out);
             }
         }
+        // A grant is the leader's answer to a renewal of the lease.
         Message::Grant(grant) => lease::on_grant(core, &grant, now_ns, out),
         Message::Removed(removed) => {
             warn!(reason = removed.reason, "the cluster removed this host; every runner is stopped");
             on_halt(core, HaltCause::Removed, HaltCause::Removed.reason(), out);
         }
-        // A newer connection of this host has replaced this one, so the failover is already under way.
+        // A newer connection of this host has replaced this one, so the agent is already switching to another link.
         Message::GoAway(go_away) if go_away.code == CODE_REPLACED => {}
         Message::GoAway(go_away) => {
-            info!(reason = go_away.reason, "the gateway asks this agent to move");
+            info!(reason = go_away.reason, "the gateway asks this agent to connect to another node");
             let kind = if go_away.code == CODE_STOPPING {
                 FailoverCause::NodeStopping
             } else {
                 FailoverCause::NoLeader
             };
-            out.push(Effect::Failover(FailoverRequest { reason: go_away.reason, kind }));
+            out.push(Effect::Failover(FailoverRequest { reason: go_away.reason, cause: kind }));
         }
         Message::Refused(refused) => on_refused(core, &refused, out),
         Message::Welcome(_) | Message::Certificate(_) | Message::Trust(_) => {
@@ -175,8 +196,9 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Effe
     }
 }
 
-/// Handles a refusal by the gateway. If the host was fenced, this kills the covered runners. The next hello reports them as dead, and
-/// the host gets a new host epoch, in which its other runners keep their deadlines (rule P3).
+/// Handles a refusal by the gateway. If the host was fenced, this kills the covered runners. The next hello reports them as dead,
+/// and the host then gets a new host epoch. Runners that the fence does not cover keep running. The change of host epoch does
+/// not postpone their deadlines (rule P3).
 fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Effects) {
     warn!(
         code = refused.code,
@@ -190,16 +212,16 @@ fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Effects) {
     for covered in &refused.covered {
         match RunnerKey::from_wire(&covered.runner, covered.epoch.as_ref()) {
             Ok(key) => kill_covered(core, &key, out),
-            Err(error) => warn!(%error, "a fence has an invalid runner id or epoch"),
+            Err(error) => warn!(%error, "a fence names an invalid runner id or runner epoch"),
         }
     }
 }
 
 fn kill_covered(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key) else { return };
-    warn!(runner = %key, "covered by a fence: killed");
-    entry.want.escalate(DesiredState::Stop { force: true, reason: REASON_FENCED.into() });
-    execute_stop(core, key, out);
+    warn!(runner = %key, "killing a runner that a fence covers");
+    entry.desired_state.escalate(DesiredState::Stop { force: true, reason: REASON_FENCED.into() });
+    stop_if_requested(core, key, out);
 }
 
 /// Handles the cluster's acknowledgement of one revision of a runner's report.
@@ -227,16 +249,16 @@ mod tests {
             let exit = (!alive).then(v1::Exit::default);
             v1::Observation { rev: 1 << 40, reason: "x".repeat(100), exit, ..blank_report(&key, state) }
         };
-        let inventory = Inventory { observed: (0..RUNNERS).map(report).collect(), ..Inventory::default() };
+        let inventory = Inventory { reports: (0..RUNNERS).map(report).collect(), ..Inventory::default() };
         let mut core = Core::new(identity(), inventory);
         let hello = core.hello(1);
         assert!(hello.encoded_len() <= LIST_BYTES_MAX + 1000, "{} bytes", hello.encoded_len());
-        let alive = hello.runners.iter().filter(|report| !is_final(report)).count();
+        let alive = hello.runners.iter().filter(|report| !is_end_report(report)).count();
         assert_eq!(u64::try_from(alive).unwrap(), RUNNERS / 100, "the hello lists every running runner");
         let mut reported: std::collections::BTreeSet<String> =
             hello.runners.iter().map(|report| report.runner.clone()).collect();
         on_link(&mut core, LinkEvent::Up(Box::default()), 0, &mut Vec::new());
-        while let Some(observed) = core.take_observed() {
+        while let Some(observed) = core.take_queued_reports() {
             reported.extend(observed.runners.into_iter().map(|report| report.runner));
         }
         assert_eq!(u64::try_from(reported.len()).unwrap(), RUNNERS);

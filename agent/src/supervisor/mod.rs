@@ -1,18 +1,23 @@
-//! The *core* of the agent: decides which runners to start and stop, without any I/O. Inputs go in, and [`Effect`]s come out.
+//! The *core* of the host agent, the daemon that runs the cluster's commands (*runners*) on this machine. The core decides which
+//! runners to start and stop. It does no I/O, but produces [`Effect`]s that describe the I/O to be done.
 //!
-//! The *shell* (`crate::shell`) does the I/O. It calls [`on_message`], [`on_runner`], [`on_link`], [`on_tick`], [`on_disk`] and
-//! [`on_halt`], and executes the effects that they return. It pulls reports with [`Core::take_observed`] whenever the *link*, the
-//! connection to a node, has capacity. Only the latest report about each runner is kept, so reports never queue up.
+//! The *shell* (`crate::shell`) does the I/O. It calls [`on_message`], [`on_runner`], [`on_link`], [`on_tick`],
+//! [`on_disk_status`] and [`on_halt`], and executes the effects that they append to `out`.
 //!
-//! An *epoch* is one start of a runner. It is named by the index of the Raft entry that placed the runner, so the type `Epoch` also
-//! serves for any Raft index. Every request and report names a runner and an epoch, and may be repeated safely.
+//! A *report* (`v1::Observation`) tells the cluster the state of one runner. The shell fetches reports with
+//! [`Core::take_queued_reports`] whenever the *link*, the connection to a node, has capacity. Only the latest report about each
+//! runner is kept, so reports cannot pile up.
 //!
-//! A *shim* is the process that owns a runner's terminal. The agent records a *start intent* on disk before it spawns the shim. An epoch
-//! that has ended is never started again (rule P2 in docs/protocol.md). Its end is reported until the cluster acknowledges it; then the
-//! epoch is *settled*.
+//! An *epoch* is one start of a runner. It is identified by the index of the Raft entry that assigned the runner to this host.
+//! Despite its name, the type `Epoch` can hold any Raft index. A [`RunnerKey`] is a runner's id together with an epoch. Every
+//! request to start or stop a runner, and every report, carries such a key and is safe to repeat.
 //!
-//! Nodes send lists of the runners that should run here, the *desired* runners. A runner that is missing from such a list is stopped
-//! only if the node can have known about that runner (rule P14).
+//! A *shim* is the process that owns a runner's terminal. Before the agent spawns a shim, it writes a *start intent* to disk, a
+//! record that it is about to start that epoch. An epoch that has ended is never started again (rule P2 in docs/protocol.md). The
+//! agent reports the end until the cluster acknowledges it; from then on the epoch is *settled*.
+//!
+//! Nodes send lists of the runners that should run here, the *desired* runners. Each list states the Raft index at which it was
+//! made. A runner that is missing from a list is stopped, unless the list is too old to know of its assignment (rule P14).
 
 mod deadline;
 mod desired;
@@ -45,7 +50,7 @@ use stratavore_proto::frame::FRAME_BYTES_MAX;
 use stratavore_proto::v1;
 use tracing::warn;
 
-pub use deadline::{AcceptedGrant, Deadline, DisconnectPolicy, ShimLease};
+pub use deadline::{AcceptedGrant, Deadline, DeadlineAndPolicy, DisconnectPolicy};
 pub use effect::{Effect, FailoverCause, FailoverRequest, HaltCause, RunnerEvent};
 pub use entry::blank_report;
 pub use halt::on_halt;
@@ -56,27 +61,32 @@ use crate::epoch::{Epoch, RunnerKey};
 use entry::{Phase, RunnerEntry};
 use lease::Lease;
 
-/// The most starts that run at once. More would only wait for the CPU: a start takes about 2 ms of CPU time in three processes.
+/// The maximum number of starts in progress at once. Starts are limited by the CPU (each takes about 2 ms of CPU time), so a
+/// higher limit would not make them faster.
 pub const STARTS_MAX: usize = 16;
 
-/// The most reports in one frame. Each takes at most about 400 bytes, far below the frame's limit; the next frame follows at once.
+/// The maximum number of reports in one frame, which is one message on the link. A report takes at most about 400 bytes, so such
+/// a frame stays far below the size limit. Any remaining reports go into the next frame.
 pub const REPORTS_PER_FRAME: usize = 1000;
 
-/// How often a *postponed* start, one that lacked disk space or processes, is tried again: 2 s, in ns.
+/// The interval at which *postponed* starts are tried again. A start is postponed when the host is out of disk space or cannot
+/// create more processes.
 const START_RETRY_NS: u64 = 2_000_000_000;
 
-/// The most leftover processes that one report names. A leftover is a process that could not be killed.
+/// The maximum number of leftovers that one report names. A leftover is a process of an ended runner that could not be killed.
 const LEFTOVERS_MAX: usize = 8;
-/// The most characters of any text in a report.
+/// The maximum number of characters of each text in a report.
 const TEXT_CHARS_MAX: usize = 200;
 
-/// The largest encoded list of reports that is sent in full. The rest of the frame is left for the other fields of the message.
+/// If a list of reports is larger than this when encoded, its reports are shortened. The rest of the frame is left for the other
+/// fields of the message.
 const LIST_BYTES_MAX: usize = FRAME_BYTES_MAX * 3 / 4;
 
-/// The most characters of a text in a shortened list. The reason code at the start of the text is shorter than this.
-const CODE_CHARS_MAX: usize = 32;
+/// The maximum number of characters of each text in a shortened report. A reason begins with a code, such as `disk_full`, and
+/// this length is enough to keep that code.
+const SHORTENED_TEXT_CHARS_MAX: usize = 32;
 
-/// Effects collected by one call.
+/// The effects that the `on_*` functions produce.
 pub type Effects = Vec<Effect>;
 
 /// This agent's identity, and the facts about its host that it reports when it connects.
@@ -91,29 +101,31 @@ pub struct Identity {
     pub version: String,
 }
 
-/// The contents of the data directory at startup.
+/// What the agent has found in its data directory at startup. Each epoch has its own directory there.
 #[derive(Debug, Clone, Default)]
 pub struct Inventory {
-    /// The highest Raft index that the agent had seen and synced to disk.
+    /// The highest Raft index that the previous agent process had seen and synced to disk.
     pub seen: Epoch,
     /// Reports about the epochs that have a shim, or whose end is not acknowledged.
-    pub observed: Vec<v1::Observation>,
-    /// Start intents whose shim never started.
-    pub intended: Vec<RunnerKey>,
-    /// Directories whose state is still undecided: a shim may be starting. The shell keeps checking.
+    pub reports: Vec<v1::Observation>,
+    /// The epochs that have a start intent, but whose shim never started.
+    pub not_started: Vec<RunnerKey>,
+    /// The epochs whose state is not known yet, because a shim might be starting. The shell keeps checking them.
     pub undetermined: Vec<RunnerKey>,
-    /// Settled epochs whose output is still on disk.
+    /// The settled epochs whose directory is still on disk.
     pub settled: Vec<RunnerKey>,
 }
 
-/// All state of the agent's decisions.
+/// The state on which the agent bases its decisions.
 #[derive(Debug)]
 pub struct Core {
     identity: Identity,
-    /// The highest Raft index seen in a node's list of desired runners. It includes the cluster's incarnation, a number that each
-    /// restore raises; lists of a lower incarnation are refused (rule P1).
+    /// The Raft index of the newest list of desired runners that has arrived. Besides the index, an `Epoch` holds the cluster's
+    /// *incarnation*, a number that rises whenever the cluster is restored from a backup. A list from an earlier incarnation is
+    /// refused (rule P1).
     seen: Epoch,
-    /// An unknown epoch up to this index is never started: it has been here before, and its directory was removed.
+    /// The agent refuses to start an unknown epoch at or below this index, because it might have already run that epoch and
+    /// removed its directory. The known epochs are those in `runners` and `settled`.
     forgotten_up_to: Epoch,
     /// The epochs that are not settled.
     runners: BTreeMap<RunnerKey, RunnerEntry>,
@@ -121,13 +133,14 @@ pub struct Core {
     settled: BTreeSet<RunnerKey>,
     /// The runners whose report has changed since it was last sent.
     dirty: BTreeSet<RunnerKey>,
-    /// The runners whose intent is on disk, in the order in which they will start.
-    waiting: VecDeque<RunnerKey>,
+    /// The epochs that wait to be started, in order. Their start intents are already on disk.
+    start_queue: VecDeque<RunnerKey>,
     /// The number of shims that are being started.
-    starting: usize,
-    /// The part received so far of a list of desired runners that spans several frames.
-    partial: Option<desired::PartialSet>,
-    /// The state of the link, and of the lease renewals that tell the cluster that this host is alive.
+    starting_count: usize,
+    /// If a list of desired runners spans several frames, this holds the part that has arrived so far.
+    partial_desired_list: Option<desired::PartialSet>,
+    /// The state of the link and of this host's *lease*. The agent renews the lease regularly to show the cluster that the host
+    /// is alive.
     lease: Lease,
     disk_full: bool,
     /// When postponed starts are next tried, in ns of CLOCK_BOOTTIME.
@@ -137,22 +150,23 @@ pub struct Core {
 }
 
 impl Core {
-    /// Builds a core from the contents of the data directory. Invalid names are skipped with a warning.
+    /// Builds a core from the contents of the data directory. A report with an invalid runner id or epoch is skipped with a
+    /// warning.
     #[must_use]
     pub fn new(identity: Identity, inventory: Inventory) -> Self {
         let mut runners = BTreeMap::new();
-        for mut report in inventory.observed {
+        for mut report in inventory.reports {
             match RunnerKey::from_wire(&report.runner, report.epoch.as_ref()) {
                 Ok(key) => {
                     truncate_texts(&mut report);
-                    runners.insert(key, RunnerEntry::observed(report));
+                    runners.insert(key, RunnerEntry::from_report(report));
                 }
                 Err(error) => {
                     warn!(%error, "a runner directory has an invalid runner id or epoch and is skipped")
                 }
             }
         }
-        for key in inventory.intended {
+        for key in inventory.not_started {
             let entry = RunnerEntry::new(&key, Phase::IntentRecorded, None);
             runners.entry(key).or_insert(entry);
         }
@@ -168,9 +182,9 @@ impl Core {
             runners,
             settled: inventory.settled.into_iter().collect(),
             dirty: BTreeSet::new(),
-            waiting: VecDeque::new(),
-            starting,
-            partial: None,
+            start_queue: VecDeque::new(),
+            starting_count: starting,
+            partial_desired_list: None,
             lease: Lease::default(),
             disk_full: false,
             next_retry_ns: 0,
@@ -178,7 +192,7 @@ impl Core {
         }
     }
 
-    /// The highest Raft index seen in a node's list of desired runners.
+    /// The Raft index of the newest list of desired runners that has arrived.
     #[must_use]
     pub const fn seen(&self) -> Epoch {
         self.seen
@@ -186,11 +200,12 @@ impl Core {
 
     /// The number of runners that have, or may have, a running shim.
     #[must_use]
-    pub fn live(&self) -> u32 {
-        u32::try_from(self.runners.values().filter(|entry| entry.may_run()).count()).unwrap_or(u32::MAX)
+    pub fn live_runner_count(&self) -> u32 {
+        u32::try_from(self.runners.values().filter(|entry| entry.might_be_running()).count())
+            .unwrap_or(u32::MAX)
     }
 
-    /// Latest report about `key`.
+    /// The latest report about the epoch `key`.
     #[must_use]
     pub fn report(&self, key: &RunnerKey) -> Option<&v1::Observation> {
         self.runners.get(key).map(|entry| &entry.report)
@@ -202,14 +217,14 @@ impl Core {
         self.lease.last_rtt_us
     }
 
-    /// True when [`Core::take_observed`] has reports to return.
+    /// True when [`Core::take_queued_reports`] has reports to return.
     #[must_use]
     pub fn has_reports(&self) -> bool {
-        !self.dirty.is_empty() && self.lease.is_up()
+        !self.dirty.is_empty() && self.lease.is_link_up()
     }
 
     /// Takes up to [`REPORTS_PER_FRAME`] changed reports for one frame.
-    pub fn take_observed(&mut self) -> Option<v1::Observed> {
+    pub fn take_queued_reports(&mut self) -> Option<v1::Observed> {
         if !self.has_reports() {
             return None;
         }
@@ -218,11 +233,13 @@ impl Core {
             let Some(key) = self.dirty.pop_first() else { break };
             runners.extend(self.runners.get(&key).map(|entry| entry.report.clone()));
         }
+        // `full: false` tells the node that these reports do not cover all runners of this host.
         Some(v1::Observed { runners, full: false, seen: Some(self.seen.into()) })
     }
 
-    /// Forgets a settled epoch whose directory was removed, while making sure that it is never started again.
-    pub fn forget_settled(&mut self, key: &RunnerKey) {
+    /// Forgets a settled epoch whose directory was removed. Raising `forgotten_up_to` ensures that the epoch is never started
+    /// again.
+    pub fn forget_ended_runner(&mut self, key: &RunnerKey) {
         if self.settled.remove(key) {
             self.forgotten_up_to = self.forgotten_up_to.max(key.epoch());
         }
@@ -231,15 +248,15 @@ impl Core {
     /// When [`on_tick`] next has something to do, in ns of CLOCK_BOOTTIME.
     #[must_use]
     pub fn next_tick_ns(&self) -> u64 {
-        let postponed = self.runners.values().any(|entry| entry.phase == Phase::Postponed);
-        let retry_ns = if postponed { self.next_retry_ns } else { u64::MAX };
+        let has_postponed = self.runners.values().any(|entry| entry.phase == Phase::Postponed);
+        let retry_ns = if has_postponed { self.next_retry_ns } else { u64::MAX };
         let has_runners = !self.runners.is_empty();
-        self.lease.next_ns(has_runners).min(retry_ns)
+        self.lease.next_due_ns(has_runners).min(retry_ns)
     }
 
     /// The reports about all epochs that are not settled. The list must fit in one frame, so if it is too large, all reports are
     /// shortened.
-    fn list(&self) -> Vec<v1::Observation> {
+    fn runner_reports(&self) -> Vec<v1::Observation> {
         let mut list: Vec<v1::Observation> =
             self.runners.values().map(|entry| entry.report.clone()).collect();
         if list.iter().map(Message::encoded_len).sum::<usize>() > LIST_BYTES_MAX {
@@ -252,17 +269,17 @@ impl Core {
         self.dirty.insert(key.clone());
     }
 
-    /// The Raft index that may be synced to disk as seen. It stays below every postponed start, so that a restarted agent accepts that
-    /// start again.
-    fn durable_seen(&self) -> Epoch {
+    /// The value to save on disk as the highest Raft index seen. It is kept below the epoch of every postponed start, because
+    /// after a restart the saved value becomes `forgotten_up_to`, which would forbid those starts.
+    fn seen_index_to_persist(&self) -> Epoch {
         let postponed = self.runners.iter().filter(|(_, entry)| entry.phase == Phase::Postponed);
-        let lowest = postponed.map(|(key, _)| key.epoch().before()).min();
+        let lowest = postponed.map(|(key, _)| key.epoch().previous()).min();
         lowest.map_or(self.seen, |lowest| lowest.min(self.seen))
     }
 }
 
-/// Does the periodic work that is due at `now_ns` of CLOCK_BOOTTIME: renews the lease, reports the load and the full list of runners,
-/// and retries postponed starts.
+/// Does the periodic work that is due at the time `now_ns` (in ns of CLOCK_BOOTTIME): renews the lease, sends the host's load and
+/// the reports on all runners, and retries postponed starts.
 pub fn on_tick(core: &mut Core, now_ns: u64, out: &mut Effects) {
     lease::on_tick(core, now_ns, out);
     if now_ns >= core.next_retry_ns {
@@ -274,10 +291,10 @@ pub fn on_tick(core: &mut Core, now_ns: u64, out: &mut Effects) {
 }
 
 /// Records whether the disk of the data directory is full. While it is full nothing new is started.
-pub fn on_disk(core: &mut Core, full: bool, out: &mut Effects) {
-    let freed = core.disk_full && !full;
+pub fn on_disk_status(core: &mut Core, full: bool, out: &mut Effects) {
+    let has_space_again = core.disk_full && !full;
     core.disk_full = full;
-    if freed {
+    if has_space_again {
         desired::retry_postponed(core, out);
     }
 }
@@ -292,20 +309,20 @@ fn truncate_texts(report: &mut v1::Observation) {
     }
 }
 
-/// Keeps only what the cluster's decisions need: the state, the reason codes, and one leftover process, since any leftover keeps the
-/// cluster from starting a replacement (rule P15).
+/// Reduces a report to what the cluster needs for its decisions: the runner's state, the reason codes, and one leftover. One is
+/// enough, because the cluster does not start the runner again as long as there is any leftover (rule P15).
 fn shorten(report: &mut v1::Observation) {
-    truncate_chars(&mut report.reason, CODE_CHARS_MAX);
+    truncate_chars(&mut report.reason, SHORTENED_TEXT_CHARS_MAX);
     if let Some(exit) = &mut report.exit {
-        truncate_chars(&mut exit.reason, CODE_CHARS_MAX);
+        truncate_chars(&mut exit.reason, SHORTENED_TEXT_CHARS_MAX);
         exit.detail.clear();
         exit.leftovers.truncate(1);
-        exit.leftovers.iter_mut().for_each(|name| truncate_chars(name, CODE_CHARS_MAX));
+        exit.leftovers.iter_mut().for_each(|name| truncate_chars(name, SHORTENED_TEXT_CHARS_MAX));
     }
 }
 
-fn truncate_chars(text: &mut String, chars: usize) {
-    if let Some((at, _)) = text.char_indices().nth(chars) {
+fn truncate_chars(text: &mut String, max_chars: usize) {
+    if let Some((at, _)) = text.char_indices().nth(max_chars) {
         text.truncate(at);
     }
 }

@@ -5,12 +5,12 @@ use std::process::Output;
 use crate::support::{Farm, program, within};
 
 async fn run(arguments: &[&str]) -> (Option<i32>, String) {
-    let output: Output = within("it ends", program(arguments).output()).await.unwrap();
+    let output: Output = within("the agent exits", program(arguments).output()).await.unwrap();
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 #[tokio::test]
-async fn an_unknown_key_of_the_configuration_is_named_with_its_place() {
+async fn an_unknown_configuration_key_is_reported_with_its_line_and_column() {
     let farm = Farm::joined().await;
     let config = farm.dir.path().join("stratavore.yaml");
     std::fs::write(&config, "agent:\n  kill_grace: 3\n").unwrap();
@@ -41,8 +41,8 @@ async fn a_directory_that_belongs_to_no_cluster_says_how_to_join() {
 async fn a_directory_that_mixes_two_clusters_is_refused() {
     let (one, other) = (Farm::joined().await, Farm::joined().await);
     for file in ["ca.crt", "host.crt", "host.key"] {
-        let place = |farm: &Farm| farm.data_dir().join("pki").join(file);
-        std::fs::copy(place(&other), place(&one)).unwrap();
+        let path_in = |farm: &Farm| farm.data_dir().join("pki").join(file);
+        std::fs::copy(path_in(&other), path_in(&one)).unwrap();
     }
     let (code, stderr_text) = run(&["run", "--data-dir", one.data_dir().to_str().unwrap()]).await;
     assert_eq!(code, Some(5), "{stderr_text}");

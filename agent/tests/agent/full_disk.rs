@@ -28,7 +28,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let _left = std::process::Command::new("umount").arg("-l").arg(self.dir.path()).output();
+        let _ignored = std::process::Command::new("umount").arg("-l").arg(self.dir.path()).output();
     }
 }
 
@@ -46,7 +46,7 @@ async fn a_full_disk_delays_starts_and_loses_nothing() {
 
     let filler = disk.dir.path().join("filler");
     fill(&filler);
-    within("the load report says so", async {
+    within("a load report shows the full disk", async {
         while !control.loads.last().is_some_and(|load| load.disk_full) {
             control.next_reports().await;
         }
@@ -54,8 +54,8 @@ async fn a_full_disk_delays_starts_and_loses_nothing() {
     .await;
     let run_late = run_order(&late, 11, "exec sleep 1000");
     control.send_desired(11, vec![run_late.clone()]).await;
-    let held = control.wait_for_state(&late, Starting).await;
-    assert!(held.reason.starts_with("disk_full"), "{held:?}");
+    let postponed = control.wait_for_state(&late, Starting).await;
+    assert!(postponed.reason.starts_with("disk_full"), "{postponed:?}");
 
     // The end of a runner is still recorded, and survives a crash of the agent.
     control.send_desired(12, vec![order(&early, 10, v1::Want::Stop, None)]).await;
@@ -65,7 +65,10 @@ async fn a_full_disk_delays_starts_and_loses_nothing() {
     let mut control = farm.gateway.accept().await;
     let reported = control.hello.runners.iter().find(|report| report.runner == early).unwrap();
     assert_eq!((reported.state(), reported.rev), (Terminated, ended.rev));
-    assert!(control.hello.seen.unwrap().index < 11, "an order without directory is not durably seen");
+    assert!(
+        control.hello.seen.unwrap().index < 11,
+        "the index on disk stays below an order whose runner directory could not be created"
+    );
     control.welcome(12, vec![run_late]).await;
 
     std::fs::remove_file(&filler).unwrap();

@@ -14,7 +14,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_asked_for_again_with_the_same_key() {
+async fn a_join_is_retried_with_the_same_key_if_the_response_is_lost() {
     let authority = Authority::new();
     let server = server(&authority, vec![Answer::Lost]).await;
     let dir = tempfile::tempdir().unwrap();
@@ -44,11 +44,11 @@ async fn a_second_join_of_the_same_directory_is_refused() {
     let second = join_with(dir.path(), &server.address(), &token.reveal(), &[]).await;
     assert_eq!(second.status.code(), Some(5));
     assert!(text(&second.stderr).contains("another --data-dir"), "{}", text(&second.stderr));
-    assert_eq!(server.requests().len(), 1, "the second token was not spent");
+    assert_eq!(server.requests().len(), 1, "the second join did not send the token");
 }
 
 #[tokio::test]
-async fn refusals_of_the_token_are_told_with_their_reason_and_the_next_step() {
+async fn a_refused_token_is_reported_with_the_reason_and_the_next_step() {
     let authority = Authority::new();
     for reason in ["token_expired", "token_used", "token_revoked", "token_foreign"] {
         let server = server(&authority, vec![Answer::Refused(reason)]).await;
@@ -60,7 +60,7 @@ async fn refusals_of_the_token_are_told_with_their_reason_and_the_next_step() {
             stderr_text.contains(reason) && stderr_text.contains("next: ask for a new token"),
             "{stderr_text}"
         );
-        assert_eq!(server.requests().len(), 1, "a refusal is final");
+        assert_eq!(server.requests().len(), 1, "a refused join is not retried");
         assert!(!dir.path().join("agent.json").exists());
     }
 }
@@ -87,7 +87,7 @@ async fn a_malformed_token_and_an_unreachable_server_have_their_own_exit_codes()
     let dead = socket.local_addr().unwrap().to_string();
     let nonsense = join_with(dir.path(), &dead, "svt1.host.nonsense", &[]).await;
     assert_eq!(nonsense.status.code(), Some(2), "{}", text(&nonsense.stderr));
-    let nobody = join_with(dir.path(), &dead, &authority.token().reveal(), &[]).await;
-    assert_eq!(nobody.status.code(), Some(7), "{}", text(&nobody.stderr));
-    assert!(text(&nobody.stderr).contains("next: "));
+    let unreachable = join_with(dir.path(), &dead, &authority.token().reveal(), &[]).await;
+    assert_eq!(unreachable.status.code(), Some(7), "{}", text(&unreachable.stderr));
+    assert!(text(&unreachable.stderr).contains("next: "));
 }

@@ -39,11 +39,11 @@ async fn start_stop_and_keep_runners(
     control.welcome(11, vec![order_with_lease(&stop, 10, false), order_with_lease(&keep, 11, true)]).await;
     let (mut stop_runs, mut keep_runs) = (None, None);
     while stop_runs.is_none() || keep_runs.is_none() {
-        for report in within("both run", control.next_reports()).await {
+        for report in within("both runners are running", control.next_reports()).await {
             if report.state() == Running {
                 control.acknowledge(&report).await;
-                let place = if report.runner == stop { &mut stop_runs } else { &mut keep_runs };
-                *place = Some(report);
+                let slot = if report.runner == stop { &mut stop_runs } else { &mut keep_runs };
+                *slot = Some(report);
             }
         }
     }
@@ -94,7 +94,7 @@ async fn p3_a_fence_kills_the_covered_runners_and_no_others() {
     let covered = vec![v1::RunnerEpoch { runner: stop.runner.clone(), epoch: stop.epoch }];
     let refused = v1::Refused { code: "fenced".into(), message: "the host epoch has ended".into(), covered };
     control.send(NodeMessageKind::Refused(refused)).await;
-    let shown = within("the list shows it dead", async {
+    let reconnected = within("a hello reports the stop runner as terminated", async {
         loop {
             let mut again = farm.gateway.accept().await;
             assert_eq!(again.hello.host_epoch, None);
@@ -111,19 +111,19 @@ async fn p3_a_fence_kills_the_covered_runners_and_no_others() {
     })
     .await;
     assert!(!alive(stop.pid) && alive(keep.pid));
-    let reasons: Vec<_> = shown.hello.runners.iter().map(|report| report.reason.as_str()).collect();
+    let reasons: Vec<_> = reconnected.hello.runners.iter().map(|report| report.reason.as_str()).collect();
     assert!(reasons.contains(&"host_fenced"), "{reasons:?}");
 }
 
 #[tokio::test]
-async fn p13_a_host_that_was_alone_says_when_its_shims_hold_a_deadline() {
+async fn p13_after_unbounded_grants_the_agent_confirms_when_all_shims_have_a_deadline() {
     let farm = Farm::joined().await;
     let (_agent, mut control, stop, keep) = start_stop_and_keep_runners(&farm).await;
     control.grants = v1::Grant { unbounded: true, ..Default::default() };
     control.grant_renewals(3).await;
     assert_eq!(control.renewals.last().unwrap().bounded_phase, 0);
     control.grants = v1::Grant { bounding: true, phase: 7, ..Default::default() };
-    within("every shim is bounded", async {
+    within("the agent confirms that every shim has a deadline", async {
         while control.renewals.last().unwrap().bounded_phase != 7 {
             control.grant_renewals(1).await;
         }

@@ -11,7 +11,7 @@ use stratavore_proto::v1::node_message::Message as NodeMessageKind;
 use crate::support::{Authority, CLUSTER, Farm, Gateway, alive, now_s, run_order, unique_id, until, within};
 
 #[tokio::test]
-async fn a_removed_host_stops_everything_and_says_so() {
+async fn a_removed_host_stops_its_runners_and_logs_why() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
@@ -49,7 +49,7 @@ async fn a_foreign_cluster_and_an_unknown_key_stop_nothing() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_ca_is_not_spoken_to() {
+async fn the_agent_rejects_a_node_of_another_ca() {
     let farm = Farm::joined().await;
     let foreign = Authority::new();
     let other = Gateway::start(&foreign.node);
@@ -74,7 +74,7 @@ async fn a_malformed_frame_closes_only_the_connection() {
     let running = control.wait_for_state(&runner, Running).await;
     // A length of 2 MiB.
     control.send_raw(&[0x80, 0x80, 0x80, 0x01]).await;
-    within("the agent closes", control.connection.closed()).await;
+    within("the agent closes the connection", control.connection.closed()).await;
     agent.wait_for_log("exceeds the bound").await;
 
     let mut control = farm.gateway.accept().await;
@@ -82,7 +82,7 @@ async fn a_malformed_frame_closes_only_the_connection() {
     // Half a frame.
     control.send_raw(&[0x20, 0x0a]).await;
     control.finish();
-    within("the agent closes", control.connection.closed()).await;
+    within("the agent closes the connection", control.connection.closed()).await;
     agent.wait_for_log("inside a frame").await;
 
     let mut control = farm.gateway.accept().await;
@@ -126,7 +126,7 @@ async fn a_certificate_at_two_thirds_of_its_life_is_renewed_with_the_same_key() 
     let before = std::fs::read_to_string(&stored).unwrap();
     let (agent, mut control) = farm.agent_with(10, vec![]).await;
     while control.certificates.is_empty() {
-        within("the renewal is asked for", control.next_reports()).await;
+        within("the agent requests a new certificate", control.next_reports()).await;
     }
     let key = PublicKey::from_csr(&control.certificates[0].csr_der).unwrap();
     let identity = Identity::Host { cluster: CLUSTER.into(), id: farm.host_id.clone() };
@@ -135,14 +135,17 @@ async fn a_certificate_at_two_thirds_of_its_life_is_renewed_with_the_same_key() 
     let response =
         v1::CertificateResponse { certificate_der: certificate.to_vec().into(), ..Default::default() };
     control.send(NodeMessageKind::Certificate(response)).await;
-    until("it is stored", || std::fs::read_to_string(&stored).is_ok_and(|now| now != before)).await;
+    until("the new certificate is stored", || {
+        std::fs::read_to_string(&stored).is_ok_and(|now| now != before)
+    })
+    .await;
     agent.kill().await;
     let _agent = farm.agent();
     farm.gateway.accept().await;
 }
 
 #[tokio::test]
-async fn p1_an_older_incarnation_is_not_followed() {
+async fn p1_a_node_of_an_older_incarnation_is_refused() {
     let farm = Farm::joined().await;
     let agent = farm.agent();
     let mut control = farm.gateway.accept().await;
@@ -150,7 +153,7 @@ async fn p1_an_older_incarnation_is_not_followed() {
     let desired = v1::Desired { index: Some(newer), full: true, ..Default::default() };
     let welcome = v1::Welcome { protocol: 1, incarnation: 2, desired: Some(desired), ..Default::default() };
     control.send(NodeMessageKind::Welcome(welcome)).await;
-    until("it is seen", || {
+    until("the new incarnation is stored", || {
         std::fs::read_to_string(farm.data_dir().join("seen.json"))
             .is_ok_and(|text| text.contains("\"incarnation\":2"))
     })
@@ -158,5 +161,5 @@ async fn p1_an_older_incarnation_is_not_followed() {
     control.connection.close(0u32.into(), b"");
     let mut control = farm.gateway.accept().await;
     control.welcome(99, vec![]).await;
-    agent.wait_for_log("an older state of the cluster is not followed").await;
+    agent.wait_for_log("refuses to return to an older state of the cluster").await;
 }

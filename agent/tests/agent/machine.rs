@@ -43,10 +43,10 @@ async fn p02_a_restored_data_directory_starts_nothing_a_second_time() {
     let (agent, mut control) = farm.agent_with(11, orders.clone()).await;
     let (mut first, mut second) = (None, None);
     while first.is_none() || second.is_none() {
-        for report in within("both run", control.next_reports()).await {
-            let seen = if report.runner == live { &mut first } else { &mut second };
+        for report in within("both runners are running", control.next_reports()).await {
+            let slot = if report.runner == live { &mut first } else { &mut second };
             if report.state() == Running {
-                *seen = Some(report);
+                *slot = Some(report);
             }
         }
     }
@@ -58,7 +58,7 @@ async fn p02_a_restored_data_directory_starts_nothing_a_second_time() {
     let shim: serde_json::Value = serde_json::from_str(&shim).unwrap();
     let shim = i32::try_from(shim["pid"].as_i64().unwrap()).unwrap();
     rustix::process::kill_process(rustix::process::Pid::from_raw(shim).unwrap(), Signal::KILL).unwrap();
-    until("its tree is gone", || !alive(gone.pid)).await;
+    until("the runner's process is gone", || !alive(gone.pid)).await;
     std::fs::remove_dir_all(farm.data_dir()).unwrap();
     copy(&backup, &farm.data_dir());
 
@@ -66,14 +66,14 @@ async fn p02_a_restored_data_directory_starts_nothing_a_second_time() {
     let mut again = farm.gateway.accept().await;
     let listed: Vec<_> =
         again.hello.runners.iter().map(|report| (report.runner.as_str(), report.pid)).collect();
-    assert_eq!(listed, [(live.as_str(), running.pid)], "what lives is listed");
+    assert_eq!(listed, [(live.as_str(), running.pid)], "the hello lists only the runner that is still alive");
     again.welcome(12, orders.into_iter().map(ran).collect()).await;
-    let lost = again.observe("the other one's end", |report| report.runner == dead).await;
+    let lost = again.observe("a report on the dead runner", |report| report.runner == dead).await;
     assert_eq!((lost.state(), lost.reason.as_str()), (v1::RunnerState::Failed, "shim_lost"));
-    assert!(lost.rev > gone.rev, "newer than what the cluster knows");
+    assert!(lost.rev > gone.rev, "the report's revision is higher than the last one the cluster received");
     again.send_desired(13, vec![order(&live, 10, v1::Want::Stop, None)]).await;
     again.wait_for_state(&live, Terminated).await;
-    assert!(!alive(running.pid), "the order reaches the first and only one");
+    assert!(!alive(running.pid), "the stop order ends the original process");
     assert_eq!((start_count(&count), start_count(&other)), (1, 1));
 }
 
@@ -86,7 +86,7 @@ async fn a_stop_from_another_login_finds_the_agent() {
     let data_dir = farm.data_dir();
     let mut stop = program(&["stop", "--runners", "--data-dir", data_dir.to_str().unwrap()]);
     let stopped = stop.env("XDG_RUNTIME_DIR", elsewhere.path()).output();
-    let stopped = within("stop ends", stopped).await.unwrap();
+    let stopped = within("the stop command exits", stopped).await.unwrap();
     assert!(stopped.status.success(), "{}", String::from_utf8_lossy(&stopped.stderr));
     assert!(agent.ended().await.success());
 }
@@ -101,7 +101,8 @@ async fn a_stop_reaches_an_agent_that_is_just_starting() {
     let stopping = tokio::spawn(async move { stop(&data_dir, &[]).await });
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     let listener = tokio::net::UnixListener::bind(farm.data_dir().join("agent.sock")).unwrap();
-    let (stream, _) = within("it is told", listener.accept()).await.unwrap();
+    let (stream, _) =
+        within("the stop command connects to the control socket", listener.accept()).await.unwrap();
     let mut connection = tokio::io::BufReader::new(stream);
     let mut order = String::new();
     connection.read_line(&mut order).await.unwrap();
@@ -135,7 +136,7 @@ async fn on_a_read_only_file_system_sessions_can_be_stopped() {
 }
 
 #[tokio::test]
-async fn a_shutdown_tells_the_cluster_before_the_agent_ends() {
+async fn on_shutdown_the_agent_reports_its_stopped_runners_before_it_exits() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
@@ -144,7 +145,7 @@ async fn a_shutdown_tells_the_cluster_before_the_agent_ends() {
     let stopping = tokio::spawn(async move { stop(&data_dir, &["--runners", "--shutdown"]).await });
     let ended = control.wait_for_state(&runner, Terminated).await;
     assert_eq!(ended.reason, "host_shutdown");
-    assert!(agent.is_running(), "it waits for the answer");
+    assert!(agent.is_running(), "the agent waits for the acknowledgement");
     control.acknowledge(&ended).await;
     assert!(agent.ended().await.success());
     assert!(stopping.await.unwrap().status.success());
@@ -167,7 +168,9 @@ async fn old_output_is_deleted_when_the_disk_is_nearly_full() {
         control.acknowledge(&end).await;
         ended.push(farm.runner_dir(&runner, index));
     }
-    control.serve_until("the oldest output goes", until("it is gone", || !ended[0].exists())).await;
+    control
+        .serve_until("the oldest output is deleted", until("its directory is gone", || !ended[0].exists()))
+        .await;
     let runner = unique_id();
     control.send_desired(13, vec![run_order(&runner, 13, "exec sleep 1000")]).await;
     control.wait_for_state(&runner, Running).await;

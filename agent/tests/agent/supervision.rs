@@ -43,7 +43,7 @@ async fn a_runner_outlives_its_agent_and_is_started_once() {
     let mut again = farm.gateway.accept().await;
     assert!(again.hello.connection > control.hello.connection);
     assert_eq!(again.hello.seen, Some(epoch(10)));
-    assert_eq!(again.hello.runners.len(), 1, "the full list names it");
+    assert_eq!(again.hello.runners.len(), 1, "the hello lists the runner");
     assert_eq!((again.hello.runners[0].pid, again.hello.runners[0].state()), (running.pid, Running));
     again.welcome(10, vec![run.clone()]).await;
     again.send_desired(11, vec![run]).await;
@@ -63,7 +63,7 @@ async fn a_runner_outlives_its_agent_and_is_started_once() {
     third.welcome(13, vec![]).await;
     third.acknowledge(&ended).await;
     let marker = farm.runner_dir(&runner, 10).join("acknowledged");
-    until("the end is marked", || marker.exists()).await;
+    until("the acknowledgement is recorded on disk", || marker.exists()).await;
     agent.kill().await;
     let _agent = farm.agent();
     assert!(farm.gateway.accept().await.hello.runners.is_empty());
@@ -81,7 +81,7 @@ async fn read_output(
         let Some(Reply::Attach(response)) = reply.reply else { panic!("{reply:?}") };
         match response.message {
             Some(AttachMessage::Output(output)) => {
-                assert_eq!(output.offset, offset, "no gap, no repeat");
+                assert_eq!(output.offset, offset, "no output is skipped or repeated");
                 offset += output.data.len() as u64;
                 bytes.extend_from_slice(&output.data);
             }
@@ -103,7 +103,7 @@ fn attach(runner: &str, from: u64) -> Request {
 }
 
 #[tokio::test]
-async fn a_kill_under_output_loses_and_doubles_no_byte() {
+async fn killing_the_agent_during_output_neither_loses_nor_repeats_bytes() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let run = run_order(&runner, 10, "i=0; while [ $i -lt 4000 ]; do i=$((i+1)); echo line $i; done; exit 3");
@@ -148,7 +148,7 @@ async fn logs_screen_and_input_are_served_and_refused_with_a_code() {
     };
     assert!(matches!(ask(&control, Request::Input(input)).await, Reply::Input(_)));
     let screen = || Request::Screen(v1::ScreenStream { runner: runner.clone(), epoch: epoch_10 });
-    within("the screen shows it", async {
+    within("the screen shows the runner's reply", async {
         loop {
             let Reply::Screen(screen) = ask(&control, screen()).await else { panic!("no screen") };
             if screen.rows.iter().any(|row| row.contains("got hello")) {
@@ -167,8 +167,10 @@ async fn logs_screen_and_input_are_served_and_refused_with_a_code() {
     }
     assert!(String::from_utf8_lossy(&log).contains("got hello"));
 
-    let nobody = v1::ScreenStream { runner: unique_id(), epoch: epoch_10 };
-    let Reply::Error(error) = ask(&control, Request::Screen(nobody)).await else { panic!("no error") };
+    let unknown_runner = v1::ScreenStream { runner: unique_id(), epoch: epoch_10 };
+    let Reply::Error(error) = ask(&control, Request::Screen(unknown_runner)).await else {
+        panic!("no error")
+    };
     assert_eq!(error.code, "not_found");
     let hostile = v1::LogStream { runner: "../../../etc".into(), epoch: epoch_10, read: None };
     let Reply::Error(error) = ask(&control, Request::Logs(hostile)).await else { panic!("no error") };
@@ -195,7 +197,7 @@ async fn a_stop_before_the_start_and_a_missing_program_are_reported_as_ends() {
     let (_agent, mut control) = farm.agent_with(11, desired).await;
     let (mut ended, mut failed) = (None, None);
     while ended.is_none() || failed.is_none() {
-        for report in within("both are told", control.next_reports()).await {
+        for report in within("both runners are reported", control.next_reports()).await {
             if report.runner == stopped {
                 ended = Some(report);
             } else if report.runner == missing {
@@ -219,7 +221,7 @@ async fn output_of_an_ended_and_acknowledged_runner_can_still_be_read() {
     let ended = control.wait_for_state(&runner, Terminated).await;
     control.acknowledge(&ended).await;
     let marker = farm.runner_dir(&runner, 10).join("acknowledged");
-    until("the end is marked", || marker.exists()).await;
+    until("the acknowledgement is recorded on disk", || marker.exists()).await;
     until("its shim is gone", || shim_process_count(&runner) == 0).await;
     let (_viewer, mut reader) = control.stream(attach(&runner, 2)).await;
     let mut attach_exit = None;
@@ -274,8 +276,8 @@ async fn sigterm_leaves_runners_alive() {
 async fn stop_runners_needs_no_node_and_no_agent() {
     let farm = Farm::joined().await;
     let (first, second) = (unique_id(), unique_id());
-    let ignoring = "trap '' TERM INT HUP; while :; do sleep 1; done";
-    let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&first, 10, ignoring)]).await;
+    let ignore_signals = "trap '' TERM INT HUP; while :; do sleep 1; done";
+    let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&first, 10, ignore_signals)]).await;
     let running = control.wait_for_state(&first, Running).await;
     drop(control);
     let stopped = stop(&farm.data_dir(), &["--runners"]).await;
@@ -284,9 +286,12 @@ async fn stop_runners_needs_no_node_and_no_agent() {
     assert!(!alive(running.pid));
     until("its shim is gone", || shim_process_count(&first) == 0).await;
 
-    // At the next start it is reported as ended, and nothing is restarted.
+    // When the agent next starts, it reports the first runner as ended and does not restart it.
     let (agent, mut control) = farm
-        .agent_with(11, vec![run_order(&first, 10, ignoring), run_order(&second, 11, "exec sleep 1000")])
+        .agent_with(
+            11,
+            vec![run_order(&first, 10, ignore_signals), run_order(&second, 11, "exec sleep 1000")],
+        )
         .await;
     assert_eq!(control.hello.runners[0].reason, "host_stopped");
     let running = control.wait_for_state(&second, Running).await;
@@ -337,12 +342,12 @@ async fn an_agent_on_a_copied_data_directory_exits_without_changing_anything() {
     assert!(copied.success());
     let mut second = Agent::run(&copy);
     assert_eq!(second.ended().await.code(), Some(5));
-    second.wait_for_log("another agent of this same host").await;
+    second.wait_for_log("another agent with the same host identity").await;
     assert!(alive(running.pid));
 }
 
 #[tokio::test]
-async fn an_idle_agent_is_small() {
+async fn an_idle_agent_uses_little_memory() {
     let farm = Farm::joined().await;
     let (agent, mut control) = farm.agent_with(10, vec![]).await;
     while control.loads.is_empty() {
@@ -352,6 +357,6 @@ async fn an_idle_agent_is_small() {
     let line = status.lines().find(|line| line.starts_with("VmRSS")).unwrap();
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     eprintln!("agent_idle_rss {kib} KiB");
-    // An unoptimised build maps more; the bound for release is 20 MiB.
+    // The limit for a release build is 20 MiB, but an unoptimised build needs more.
     assert!(kib < 40 * 1024, "{kib} KiB");
 }

@@ -1,5 +1,5 @@
-//! Tests adoption. Each runner is supervised by its own process, the shim, which outlives the agent. A restarted agent "adopts" a runner by
-//! reading the runner's directory and reconnecting to its shim, or by finding out how it ended.
+//! Tests adoption. Each runner is supervised by its own process, the shim, which outlives the agent. A restarted agent "adopts" a
+//! runner by reading the runner's directory and reconnecting to its shim, or by finding out how it ended.
 
 use std::io::{Read, Write};
 use std::process::Command;
@@ -17,8 +17,8 @@ use super::support::*;
 /// The environment variable that gives `an_agent_that_dies` its directory.
 const DIR_VARIABLE: &str = "SHIM_TEST_PLACE";
 
-/// Not a test: `the_runner_outlives_the_process_that_started_it` runs this in a child process as its agent. It starts a runner and then
-/// kills itself with SIGKILL.
+/// Not a test: `the_runner_outlives_the_process_that_started_it` runs this in a child process as its agent. It starts a runner
+/// and then kills itself with SIGKILL.
 #[tokio::test]
 #[ignore = "the body of another test's helper process"]
 async fn an_agent_that_dies() {
@@ -26,9 +26,11 @@ async fn an_agent_that_dies() {
     let fixture = Fixture::new();
     let sockets = std::path::Path::new(&path).join("s");
     std::fs::create_dir_all(&sockets).unwrap();
-    let launcher =
-        stratavore_agent::runner::Launcher::new(stratavore_agent::runner::Host::default(), sockets)
-            .with_program(program());
+    let launcher = stratavore_agent::runner::Launcher::new(
+        stratavore_agent::runner::HostCapabilities::default(),
+        sockets,
+    )
+    .with_program(program());
     let script =
         "n=0; while [ $n -lt 20000 ]; do echo line $n; n=$((n+1)); done; read go; echo went; exit 42";
     let dir = std::path::Path::new(&path).join("runner");
@@ -44,39 +46,39 @@ async fn the_runner_outlives_the_process_that_started_it() {
         .env(DIR_VARIABLE, fixture.path())
         .output()
         .unwrap();
-    assert!(!helper.status.success(), "it was killed: {helper:?}");
+    assert!(!helper.status.success(), "the helper should have been killed: {helper:?}");
     let Adoption::Live(client) = fixture.launcher.adopt(&fixture.dir()).await.unwrap() else {
-        panic!("not alive")
+        panic!("the shim did not survive its agent")
     };
     assert_eq!(client.observation().state(), RunnerState::Running);
     let mut viewer = Viewer::open(&client, raw_from(0)).await;
     viewer.until_text("line 19999").await;
-    client.input(b"\n".to_vec(), false, "test").await.unwrap();
+    client.send_input(b"\n".to_vec(), false, "test").await.unwrap();
     let exit = viewer.until_exit().await;
     assert_eq!(exit.code, Some(42));
     let text = viewer.text();
     let numbers: Vec<u32> =
         text.lines().filter_map(|line| line.strip_prefix("line ")?.trim_end().parse().ok()).collect();
     assert_eq!(numbers, (0..20000).collect::<Vec<_>>());
-    client.reap().await.unwrap();
+    client.request_exit().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_shim_that_was_killed_is_lost_and_its_tree_gone() {
+async fn a_killed_shim_is_reported_as_lost_and_its_processes_are_killed() {
     for fence in [FencePreference::Weak, FencePreference::Auto] {
         let fixture = Fixture::with_fence(fence);
         let tag = format!("lost-{}", fresh_id());
-        // Ignores the hangup that the dying terminal sends.
+        // The script ignores the SIGHUP that it gets when the terminal closes.
         let client = fixture
             .start(shell(
                 &format!("trap '' HUP; sh -c 'trap \"\" HUP; while :; do sleep 1; done' x {tag}"),
                 true,
             ))
             .await;
-        until("it runs", || !pids_with_tag(&tag).is_empty()).await;
+        until("the script runs", || !pids_with_tag(&tag).is_empty()).await;
         let watch = client.watch();
         signal_all(&[fixture.identity().pid], Signal::KILL);
-        until("the client sees it", || watch.has_changed().is_err()).await;
+        until("the client notices the shim's death", || watch.has_changed().is_err()).await;
         let observation = match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
             Adoption::ShimLost(observation) => observation,
             other => panic!("{other:?}"),
@@ -84,7 +86,7 @@ async fn a_shim_that_was_killed_is_lost_and_its_tree_gone() {
         assert_eq!(observation.reason, "shim_lost");
         assert_eq!(observation.state(), RunnerState::Failed);
         assert_eq!(pids_with_tag(&tag), Vec::<i32>::new());
-        assert!(observation.rev > 4, "newer than everything the shim has said");
+        assert!(observation.rev > 4, "the revision must be higher than any that the shim reported");
         match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
             Adoption::Exited(again) => assert_eq!(again, observation),
             other => panic!("{other:?}"),
@@ -92,17 +94,20 @@ async fn a_shim_that_was_killed_is_lost_and_its_tree_gone() {
     }
 }
 
-/// Ends the runner without its socket, as a stop request does; returns how it ended.
+/// Kills the shim with a signal, as a forced stop does when the socket is unusable. Returns the runner's final report.
 async fn ended_by_force(fixture: &Fixture) -> v1::Observation {
-    assert!(fixture.launcher.signal_shim(&fixture.dir(), true).unwrap(), "it lived until now");
+    assert!(
+        fixture.launcher.signal_shim(&fixture.dir(), true).unwrap(),
+        "the shim should still have been alive"
+    );
     match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
         Adoption::ShimLost(observation) => observation,
         other => panic!("{other:?}"),
     }
 }
 
-/// Asserts that the shim does not respond, for the reason `why`, that its runner is still reported as running, and that a forced stop still
-/// ends it.
+/// Asserts that the shim does not respond, for the reason `why`, that its runner is still reported as running, and that a forced
+/// stop still ends it.
 async fn assert_unresponsive_and_kill(fixture: &Fixture, why: &str) {
     let identity = fixture.identity();
     match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
@@ -112,9 +117,9 @@ async fn assert_unresponsive_and_kill(fixture: &Fixture, why: &str) {
         }
         other => panic!("{other:?}"),
     }
-    assert!(Stat::read(identity.pid).unwrap().alive() && Stat::read(identity.child).unwrap().alive());
+    assert!(Stat::read(identity.pid).unwrap().is_alive() && Stat::read(identity.child).unwrap().is_alive());
     assert_eq!(ended_by_force(fixture).await.reason, "shim_lost");
-    assert!(Stat::read(identity.child).is_none_or(|stat| !stat.alive()));
+    assert!(Stat::read(identity.child).is_none_or(|stat| !stat.is_alive()));
 }
 
 #[tokio::test]
@@ -145,11 +150,11 @@ async fn a_shim_of_another_protocol_is_left_alive_until_a_stop_is_requested() {
     for socket_path in [&socket, &fixture.dir().join("sock")] {
         std::fs::remove_file(socket_path).unwrap();
     }
-    let stand_in = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    let fake_shim = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     std::thread::spawn(move || {
         let refused = Refused { code: "protocol".into(), message: "this shim speaks protocol 7 to 9".into() };
-        for mut stream in stand_in.incoming().flatten() {
-            // Reads the hello, so that the answer is not lost with the connection.
+        for mut stream in fake_shim.incoming().flatten() {
+            // Read the hello first: closing with unread data resets the connection, which could lose the reply.
             let read = stream.read(&mut [0; 64]).unwrap();
             assert!(read > 0);
             stream.write_all(&frame(kind::REFUSED, &refused)).unwrap();
@@ -166,14 +171,14 @@ async fn a_runner_stays_reachable_after_a_logout_empties_the_runtime_directory()
     std::fs::remove_dir_all(fixture.path().join("s")).unwrap();
     // Both the running agent and the next one must still reach the shim.
     let mut viewer = Viewer::open(&running, raw_from(0)).await;
-    adopted(&fixture).await.input(b"hello\n".to_vec(), true, "test").await.unwrap();
+    adopted(&fixture).await.send_input(b"hello\n".to_vec(), true, "test").await.unwrap();
     viewer.until_text("got hello").await;
     running.stop(true, "").await.unwrap();
     end(&running).await;
 }
 
 #[tokio::test]
-async fn what_starts_after_a_logout_runs_and_is_reached() {
+async fn a_runner_started_after_a_logout_runs_and_is_reachable() {
     let fixture = Fixture::new();
     fixture.launcher.warm_up().await;
     std::fs::remove_dir_all(fixture.path().join("s")).unwrap();
@@ -195,13 +200,13 @@ async fn a_process_that_reuses_a_dead_runners_pid_is_not_killed() {
     let client = fixture.start(command(&["sleep", "1000"], true)).await;
     let mut identity = fixture.identity();
     signal_all(&[identity.pid], Signal::KILL);
-    until("it is dead", || Stat::read(identity.child).is_none_or(|stat| !stat.alive())).await;
+    until("the command is dead", || Stat::read(identity.child).is_none_or(|stat| !stat.is_alive())).await;
     drop(client);
     // Start times have a resolution of a hundredth of a second; no pid is reused within that time.
     tokio::time::sleep(Duration::from_millis(20)).await;
     let mut unrelated = Command::new("setsid").args(["sleep", "1000"]).spawn().unwrap();
     identity.child = i32::try_from(unrelated.id()).unwrap();
-    until("it leads a session", || {
+    until("the unrelated process is a session leader", || {
         Stat::read(identity.child).is_some_and(|stat| stat.session == identity.child)
     })
     .await;
@@ -244,7 +249,7 @@ async fn another_boot_id_is_reported_as_a_reboot() {
 }
 
 #[tokio::test]
-async fn an_empty_directory_never_ran() {
+async fn an_empty_runner_directory_counts_as_never_started() {
     let fixture = Fixture::new();
     std::fs::create_dir(fixture.dir()).unwrap();
     assert!(matches!(fixture.launcher.adopt(&fixture.dir()).await.unwrap(), Adoption::Empty));
@@ -260,7 +265,7 @@ fn data(fixture: &Fixture, name: &str) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn a_copy_of_the_directory_of_a_living_agent_touches_nothing() {
+async fn adopting_from_a_copy_of_a_running_agents_directory_is_refused() {
     let mut fixture = Fixture::new();
     let root = data(&fixture, "data");
     fixture.dir = root.join(format!("runners/{}-1.42", fixture.runner));
@@ -272,16 +277,16 @@ async fn a_copy_of_the_directory_of_a_living_agent_touches_nothing() {
     assert!(copied.success());
     let pid = fixture.identity().pid;
     match fixture.launcher.adopt(&copy.join("runners").join(fixture.dir.file_name().unwrap())).await {
-        Err(AdoptError::Copied { pid: named }) => assert_eq!(named, pid),
+        Err(AdoptError::Copied { pid: reported }) => assert_eq!(reported, pid),
         other => panic!("{other:?}"),
     }
-    assert!(Stat::read(pid).unwrap().alive());
+    assert!(Stat::read(pid).unwrap().is_alive());
     client.stop(true, "").await.unwrap();
     assert_eq!(end(&client).await.state(), RunnerState::Terminated);
 }
 
 #[tokio::test]
-async fn a_data_directory_that_was_copied_to_another_disk_has_its_sessions() {
+async fn runners_are_adopted_after_the_data_directory_moves_to_another_disk() {
     let mut fixture = Fixture::new();
     let root = data(&fixture, "data");
     fixture.dir = root.join(format!("runners/{}-1.42", fixture.runner));
@@ -296,11 +301,11 @@ async fn a_data_directory_that_was_copied_to_another_disk_has_its_sessions() {
     std::fs::rename(&new, &root).unwrap();
 
     let client = adopted(&fixture).await;
-    client.input(b"all\n".to_vec(), false, "test").await.unwrap();
+    client.send_input(b"all\n".to_vec(), false, "test").await.unwrap();
     let ended = end(&client).await;
     assert_eq!(ended.exit.as_ref().unwrap().code, Some(5));
     stratavore_agent::runner::store_exit_record(&fixture.dir(), &ended).unwrap();
-    client.reap().await.unwrap();
+    client.request_exit().await.unwrap();
     // The exit record and the log must be readable without the old directory.
     std::fs::remove_dir_all(&old).unwrap();
     match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
@@ -328,7 +333,7 @@ async fn a_shim_is_adopted_without_its_lock_file() {
 }
 
 #[tokio::test]
-async fn a_session_that_a_restored_backup_does_not_know_is_taken_back() {
+async fn a_runner_missing_from_a_restored_data_directory_is_recovered() {
     let mut fixture = Fixture::new();
     let runners = data(&fixture, "data").join("runners");
     fixture.dir = runners.join(format!("{}-1.42", fixture.runner));

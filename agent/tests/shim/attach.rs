@@ -1,6 +1,6 @@
-//! Tests viewers, the clients that attach to a runner's terminal through its supervising process (the shim). One viewer, the driver, may
-//! type; the others observe. A terminal viewer first gets a snapshot of the screen, and a raw viewer gets only the output bytes. No viewer
-//! may block another, and no byte may be lost or duplicated.
+//! Tests viewers, the clients that attach to a runner's terminal through its supervising process (the shim). One viewer, the
+//! driver, may type; the others observe. A terminal viewer first gets a snapshot of the screen, and a raw viewer gets only the
+//! output bytes. No viewer may block another, and no byte may be lost or duplicated.
 
 use stratavore_agent::runner::ClientError;
 use stratavore_proto::v1;
@@ -18,30 +18,30 @@ fn flood(lines: u64) -> v1::RunnerStart {
 }
 
 #[tokio::test]
-async fn reconnecting_at_an_offset_under_a_flood_loses_and_doubles_nothing() {
+async fn reconnecting_at_an_offset_during_heavy_output_loses_and_duplicates_nothing() {
     let fixture = Fixture::new();
     let lines = 400_000;
     let client = fixture.start(flood(lines)).await;
     let mut all = Vec::new();
-    let mut visits = 0;
+    let mut connections = 0;
     let last = format!("n{lines}\n");
     while !all.ends_with(last.as_bytes()) {
         let mut viewer = Viewer::open(&client, raw_from(all.len() as u64)).await;
-        let stop_at = 30_000 * (visits % 7 + 1);
+        let stop_at = 30_000 * (connections % 7 + 1);
         while viewer.output.len() < stop_at
             && !viewer.output.ends_with(last.as_bytes())
             && viewer.step().await
         {}
         assert_eq!(viewer.jumps, 0);
         all.extend_from_slice(&viewer.output);
-        visits += 1;
+        connections += 1;
     }
-    assert!(visits > 5, "{visits} visits");
+    assert!(connections > 5, "{connections} connections");
     assert_eq!(numbers(&String::from_utf8(all).unwrap()), (1..=lines).collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn a_terminal_viewer_goes_on_from_its_offset_without_a_snapshot() {
+async fn a_terminal_viewer_resumes_from_its_offset_without_a_snapshot() {
     let fixture = Fixture::new();
     let client = fixture.start(flood(1000)).await;
     let mut first = Viewer::open(&client, raw_from(0)).await;
@@ -81,22 +81,22 @@ async fn a_stalled_viewer_blocks_no_others_and_catches_up_later() {
     let fixture = Fixture::new();
     let lines = 600_000;
     let client = fixture.start(flood(lines)).await;
-    let mut asleep = Viewer::open(&client, observing()).await;
-    let mut raw_asleep = Viewer::open(&client, raw_from(0)).await;
-    let mut awake = Viewer::open(&client, raw_from(0)).await;
-    awake.until_text(&format!("n{lines}\n")).await;
-    assert_eq!(numbers(&awake.text()), (1..=lines).collect::<Vec<_>>());
-    client.input(b"\n".to_vec(), false, "test").await.unwrap();
-    awake.until_exit().await;
+    let mut stalled = Viewer::open(&client, observing()).await;
+    let mut raw_stalled = Viewer::open(&client, raw_from(0)).await;
+    let mut active = Viewer::open(&client, raw_from(0)).await;
+    active.until_text(&format!("n{lines}\n")).await;
+    assert_eq!(numbers(&active.text()), (1..=lines).collect::<Vec<_>>());
+    client.send_input(b"\n".to_vec(), false, "test").await.unwrap();
+    active.until_exit().await;
     // The terminal viewer skips the missed output with a new snapshot; the raw viewer reads all of it from the log.
-    asleep.until_exit().await;
-    assert!(asleep.snapshots >= 2, "{} snapshots", asleep.snapshots);
-    raw_asleep.until_exit().await;
-    assert_eq!(raw_asleep.output, awake.output);
+    stalled.until_exit().await;
+    assert!(stalled.snapshots >= 2, "{} snapshots", stalled.snapshots);
+    raw_stalled.until_exit().await;
+    assert_eq!(raw_stalled.output, active.output);
 }
 
 #[tokio::test]
-async fn one_drives_and_others_are_refused_or_take_over() {
+async fn only_one_viewer_is_the_driver_and_others_are_refused_or_take_over() {
     let fixture = Fixture::new();
     let client = fixture.start(shell("stty -echo; while read line; do echo said:$line; done", true)).await;
     let mut driver = Viewer::try_open(&client, sized(30, 100), "anna").await.unwrap();
@@ -114,29 +114,35 @@ async fn one_drives_and_others_are_refused_or_take_over() {
     assert_eq!(
         observer.ready.size,
         Some(v1::WindowSize { rows: 30, cols: 100 }),
-        "an observer changes no size"
+        "an observer must not resize the terminal"
     );
     assert_eq!(observer.ready.driver_name, "anna");
     observer.type_in("observer\n").await;
     observer
-        .until("it is told so", |viewer| viewer.driver.as_ref().is_some_and(|driver| !driver.driver))
+        .until("the observer is told that it is not the driver", |viewer| {
+            viewer.driver.as_ref().is_some_and(|driver| !driver.driver)
+        })
         .await;
     driver.type_in("driver\n").await;
     observer.until_text("said:driver").await;
     assert!(!observer.text().contains("said:observer"));
     observer.send(RequestMessage::TakeDriver(true)).await;
     observer
-        .until("it is the driver", |viewer| viewer.driver.as_ref().is_some_and(|driver| driver.driver))
+        .until("the observer becomes the driver", |viewer| {
+            viewer.driver.as_ref().is_some_and(|driver| driver.driver)
+        })
         .await;
     driver
-        .until("it no longer drives", |viewer| viewer.driver.as_ref().is_some_and(|driver| !driver.driver))
+        .until("the first viewer is no longer the driver", |viewer| {
+            viewer.driver.as_ref().is_some_and(|driver| !driver.driver)
+        })
         .await;
     assert_eq!(driver.driver.as_ref().unwrap().driver_name, "bert");
     observer.type_in("now\n").await;
     driver.until_text("said:now").await;
     drop(observer);
     driver
-        .until("nobody drives", |viewer| {
+        .until("there is no driver", |viewer| {
             viewer.driver.as_ref().is_some_and(|driver| driver.driver_name.is_empty())
         })
         .await;
@@ -151,21 +157,21 @@ async fn typing_without_attaching_respects_the_driver() {
     let fixture = Fixture::new();
     let client = fixture.start(shell("read a; echo $a; read b; echo $b", true)).await;
     let mut driver = Viewer::open(&client, sized(24, 80)).await;
-    match client.input(b"x\n".to_vec(), false, "script").await {
+    match client.send_input(b"x\n".to_vec(), false, "script").await {
         Err(ClientError::Refused { code, .. }) => assert_eq!(code, "driver_taken"),
         other => panic!("{other:?}"),
     }
-    client.input(b"stolen\n".to_vec(), true, "script").await.unwrap();
+    client.send_input(b"stolen\n".to_vec(), true, "script").await.unwrap();
     driver.until_text("stolen\r\nstolen").await;
     drop(driver);
     within(async {
-        while client.input(b"free\n".to_vec(), false, "script").await.is_err() {
+        while client.send_input(b"free\n".to_vec(), false, "script").await.is_err() {
             tokio::task::yield_now().await;
         }
     })
     .await;
     assert_eq!(end(&client).await.exit.unwrap().code, Some(0));
-    match client.input(b"late\n".to_vec(), false, "script").await {
+    match client.send_input(b"late\n".to_vec(), false, "script").await {
         Err(ClientError::Refused { code, .. }) => assert_eq!(code, "runner_ended"),
         other => panic!("{other:?}"),
     }
@@ -183,7 +189,7 @@ async fn whoever_attaches_after_the_end_sees_the_last_screen_and_the_exit() {
 }
 
 #[tokio::test]
-async fn garbage_on_the_socket_harms_nobody() {
+async fn garbage_on_the_socket_does_not_affect_the_runner() {
     use std::io::Write;
     let fixture = Fixture::new();
     let client = fixture.start(shell("echo up; read x; echo alive", true)).await;
@@ -192,18 +198,18 @@ async fn garbage_on_the_socket_harms_nobody() {
         let mut stream = std::os::unix::net::UnixStream::connect(&socket).unwrap();
         stream.write_all(garbage).unwrap();
     }
-    client.input(b"\n".to_vec(), false, "test").await.unwrap();
+    client.send_input(b"\n".to_vec(), false, "test").await.unwrap();
     assert_eq!(end(&client).await.exit.unwrap().code, Some(0));
 }
 
 #[tokio::test]
-async fn a_viewer_that_is_behind_still_gets_the_end_after_the_reaping() {
+async fn a_slow_viewer_gets_all_output_and_the_exit_code_after_the_shim_is_asked_to_exit() {
     let fixture = Fixture::new();
     let lines = 300_000;
     let client = fixture.start(shell(&format!("stty -opost; seq -f 'n%.0f' 1 {lines}; exit 6"), true)).await;
     let mut behind = Viewer::open(&client, raw_from(0)).await;
     end(&client).await;
-    client.reap().await.unwrap();
+    client.request_exit().await.unwrap();
     assert_eq!(behind.until_exit().await.code, Some(6));
     assert_eq!(numbers(&behind.text()), (1..=lines).collect::<Vec<_>>());
 }
@@ -215,6 +221,6 @@ async fn a_raw_viewer_receives_the_current_offset() {
     let mut first = Viewer::open(&client, raw_from(0)).await;
     first.until_text("before\r\n").await;
     let mut second = Viewer::open(&client, v1::AttachOpen { raw: true, ..Default::default() }).await;
-    second.until("the offset of now", |viewer| viewer.next.is_some()).await;
+    second.until("the current offset", |viewer| viewer.next.is_some()).await;
     assert_eq!((second.next, second.text().as_str()), (first.next, ""));
 }

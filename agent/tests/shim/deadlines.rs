@@ -1,7 +1,7 @@
-//! Tests lease deadlines with real processes and the kernel's clock. The shim, the process that supervises one runner, must end the
-//! runner's whole process tree by its deadline, even without an agent. The fence (a cgroup or a PID namespace) is its means of killing that
-//! tree. A grant from the cluster can only extend a deadline, unless it is a "bounding" grant; a deadline of 0 means none. Prefixes such as
-//! `p11_` name rules in docs/protocol.md.
+//! Tests lease deadlines with real processes and the kernel's clock. The shim, the process that supervises one runner, must end
+//! the runner's whole process tree by its deadline, even without an agent. The fence (a cgroup or a PID namespace) is its means
+//! of killing that tree. A grant from the cluster can only extend a deadline, unless it is a "bounding" grant; a deadline of 0
+//! means none. Prefixes such as `p11_` name rules in docs/protocol.md.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn ns(at: Duration) -> u64 {
 fn fixture_with_deadline(fence: FencePreference, deadline: Duration) -> Fixture {
     let mut fixture = Fixture::with_fence(fence);
     fixture.lease = Lease { deadline_ns: ns(deadline), ..Default::default() };
-    // Longer than the second by which KILL precedes the deadline, so that the stop sequence runs first.
+    // KILL is sent one second before the deadline. The grace period is longer, so a graceful stop is tried first.
     fixture.kill_grace = Duration::from_secs(3);
     fixture
 }
@@ -46,7 +46,7 @@ fn signal_ignoring_script(tag: &str) -> String {
 }
 
 #[tokio::test]
-async fn p11_a_stopped_shim_is_dead_at_its_deadline_and_its_tree_with_it() {
+async fn p11_a_suspended_shim_and_its_tree_are_killed_at_the_deadline() {
     for fence in fences() {
         let fixture = fixture_with_deadline(fence, Duration::ZERO);
         let tag = format!("deadline-{}", fresh_id());
@@ -59,7 +59,7 @@ async fn p11_a_stopped_shim_is_dead_at_its_deadline_and_its_tree_with_it() {
         kill_process(Pid::from_raw(shim).unwrap(), Signal::STOP).unwrap();
         until("the tree is gone", || pids_with_tag(&tag).is_empty()).await;
         let late =
-            now().checked_sub(deadline).expect("nothing ends a stopped shim but the kernel, at the deadline");
+            now().checked_sub(deadline).expect("a suspended shim's tree must not die before the deadline");
         eprintln!("deadline_to_dead_{fence:?} {} ms", late.as_millis());
         drop(client);
         match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
@@ -92,8 +92,8 @@ async fn p11_the_stop_signals_end_a_runner_before_the_deadline() {
         let exit = end.exit.clone().unwrap();
         assert_eq!((end.state(), end.reason.as_str()), (RunnerState::Terminated, REASON));
         assert_eq!((exit.code, exit.signal), wanted);
-        assert!(now() < deadline, "the end was still to be told by the shim itself");
-        client.reap().await.unwrap();
+        assert!(now() < deadline, "the shim itself must report the exit before the deadline");
+        client.request_exit().await.unwrap();
     }
 }
 
@@ -106,14 +106,18 @@ async fn p11_a_frozen_tree_is_thawed_and_ended() {
     let ready = fixture.path().join("ready");
     let script = format!("trap 'exit 9' INT TERM; : > {}; while :; do sleep 0.1; done", ready.display());
     let client = fixture.start(shell(&script, false)).await;
-    until("the shell listens", || ready.exists()).await;
+    until("the shell has set its signal trap", || ready.exists()).await;
     let freeze = fixture.identity().cgroup.join("cgroup.freeze");
     if std::fs::write(&freeze, "1").is_err() {
         eprintln!("skipped: {} cannot be written", freeze.display());
         return;
     }
     let exit = end(&client).await.exit.unwrap();
-    assert_eq!((exit.code, exit.reason.as_str()), (Some(9), REASON), "it could still listen");
+    assert_eq!(
+        (exit.code, exit.reason.as_str()),
+        (Some(9), REASON),
+        "the thawed shell must run its signal trap"
+    );
 }
 
 #[tokio::test]
@@ -124,11 +128,15 @@ async fn p5_a_deadline_can_be_extended_and_still_applies_after_the_client_is_gon
     // The stop sequence begins one grace period before this, which is still after the first deadline.
     let later = ns(deadline + Duration::from_secs(5));
     assert_eq!(client.set_lease(later, false).await.unwrap().deadline_ns, later);
-    assert_eq!(client.set_lease(ns(deadline), false).await.unwrap().deadline_ns, later, "never lowered");
+    assert_eq!(
+        client.set_lease(ns(deadline), false).await.unwrap().deadline_ns,
+        later,
+        "an ordinary grant never shortens the deadline"
+    );
     drop(client);
     // Another connection, as after an agent's restart, finds the same deadline.
     let Adoption::Live(client) = fixture.launcher.adopt(&fixture.dir()).await.unwrap() else {
-        panic!("it is dead")
+        panic!("the shim is dead")
     };
     assert_eq!(client.lease().unwrap().deadline_ns, later);
     assert_eq!(end(&client).await.reason, REASON);
@@ -148,20 +156,20 @@ async fn p13_a_bounding_grant_lowers_the_deadline_and_an_unbounded_one_removes_i
 }
 
 #[tokio::test]
-async fn p10_a_start_behind_its_deadline_executes_nothing() {
+async fn p10_a_start_too_close_to_its_deadline_executes_nothing() {
     let fixture = fixture_with_deadline(FencePreference::Auto, now() + Duration::from_millis(500));
-    let trace = fixture.path().join("executed");
-    let script = format!("echo yes > {}", trace.display());
+    let marker = fixture.path().join("executed");
+    let script = format!("echo yes > {}", marker.display());
     match fixture.try_start(shell(&script, false)).await {
         Err(StartError::Shim(message)) => assert!(message.contains("deadline"), "{message}"),
         other => panic!("{other:?}"),
     }
-    assert!(!trace.exists());
-    // Nothing ran, so nothing has ended: the runner may start with a later deadline.
+    assert!(!marker.exists());
+    // The command never ran, so no exit was recorded, and the start can be retried with another deadline.
     let Fixture { launcher, .. } = &fixture;
     let mut spec = fixture.spec(shell(&script, false));
     spec.lease.deadline_ns = 0;
     let client = launcher.start(&fixture.dir(), spec).await.unwrap();
     let end = end(&client).await;
-    assert!(trace.exists(), "{end:?}");
+    assert!(marker.exists(), "{end:?}");
 }

@@ -1,5 +1,5 @@
-//! Tests how the shim, the process that supervises one runner, starts a command and reports its end: output streams, exit codes, signals
-//! and failed starts. A viewer is a client attached to the runner, and an epoch is one start of a runner.
+//! Tests how the shim, the process that supervises one runner, starts a command and reports its end: output streams, exit codes,
+//! signals and failed starts. A viewer is a client attached to the runner, and an epoch is one start of a runner.
 
 use stratavore_agent::runner::{Adoption, StartError, read_logs};
 use stratavore_proto::v1::attach_request::Message as RequestMessage;
@@ -20,10 +20,10 @@ async fn a_terminal_echoes_and_the_exit_comes_after_the_last_output() {
     let last = end(&client).await;
     assert_eq!(last.state(), RunnerState::Terminated);
     assert_eq!(Some(last.log_end), viewer.next, "nothing comes after the exit");
-    client.reap().await.unwrap();
-    until("the shim goes away", || {
+    client.request_exit().await.unwrap();
+    until("the shim exits", || {
         stratavore_agent::shim::fence::descendants::Stat::read(fixture.identity().pid)
-            .is_none_or(|stat| !stat.alive())
+            .is_none_or(|stat| !stat.is_alive())
     })
     .await;
     match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
@@ -57,7 +57,7 @@ async fn pipes_keep_the_streams_apart_and_stdin_can_be_closed() {
 }
 
 #[tokio::test]
-async fn signals_are_told_apart_from_codes() {
+async fn death_by_signal_is_distinguished_from_an_exit_code() {
     let fixture = Fixture::new();
     let client = fixture.start(shell("kill -SEGV $$", false)).await;
     let exit = end(&client).await.exit.unwrap();
@@ -66,27 +66,30 @@ async fn signals_are_told_apart_from_codes() {
 
 #[tokio::test]
 async fn a_failed_start_has_a_reason_that_is_stored() {
-    let missing = [
+    let cases = [
         (command(&["no-such-program-here"], true), "program_missing"),
         (command(&["/etc/passwd"], true), "start_failed"),
         (v1::RunnerStart { workdir: "/no/such/dir".into(), ..command(&["true"], true) }, "workdir_missing"),
     ];
-    for (start, reason) in missing {
+    for (start, reason) in cases {
         let fixture = Fixture::new();
         let Err(StartError::Failed(observation)) = fixture.try_start(start.clone()).await else {
-            panic!("it started")
+            panic!("the start should have failed")
         };
         assert_eq!((observation.state(), observation.reason.as_str()), (RunnerState::Failed, reason));
         match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
             Adoption::Exited(again) => assert_eq!(again, *observation),
             other => panic!("{other:?}"),
         }
-        assert!(matches!(fixture.try_start(start).await, Err(StartError::Exists)), "an epoch starts once");
+        assert!(
+            matches!(fixture.try_start(start).await, Err(StartError::Exists)),
+            "an epoch cannot be started twice"
+        );
     }
 }
 
 #[tokio::test]
-async fn the_environment_is_the_base_and_what_was_asked_for() {
+async fn the_environment_has_only_the_default_and_the_requested_variables() {
     let fixture = Fixture::new();
     let env = vec![v1::EnvVar { name: "ASKED".into(), value: "yes".into() }];
     let start = v1::RunnerStart { env, ..command(&["env"], false) };
@@ -128,7 +131,7 @@ async fn a_script_without_an_interpreter_line_runs_in_a_shell() {
 }
 
 #[tokio::test]
-async fn nothing_of_the_shim_is_inherited() {
+async fn the_command_inherits_no_descriptors_or_signal_settings_from_the_shim() {
     let fixture = Fixture::new();
     let client = fixture
         .start(shell("ls /proc/self/fd | tr '\\n' ' '; grep -E 'Sig(Blk|Ign)' /proc/self/status", false))
@@ -136,7 +139,7 @@ async fn nothing_of_the_shim_is_inherited() {
     let mut viewer = Viewer::open(&client, raw_from(0)).await;
     viewer.until_exit().await;
     let text = viewer.text();
-    assert!(text.starts_with("0 1 2 3 "), "the fourth is ls reading the directory: {text}");
+    assert!(text.starts_with("0 1 2 3 "), "descriptor 3 is the directory that ls is reading: {text}");
     assert!(!text.starts_with("0 1 2 3 4"), "{text}");
     for line in text.lines().filter(|line| line.contains("Sig")) {
         assert!(line.ends_with("0000000000000000"), "{line}");

@@ -1,5 +1,5 @@
-//! Tests the shim, the process that supervises one runner, on a full disk. It may drop recorded output, but the runner must keep running
-//! and its exit must be recorded.
+//! Tests the shim, the process that supervises one runner, on a full disk. It may drop recorded output, but the runner must keep
+//! running and its exit must be recorded.
 
 use std::process::Command;
 
@@ -36,19 +36,19 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
-async fn a_full_disk_drops_output_but_not_the_end() {
+async fn a_full_disk_drops_output_but_the_exit_is_recorded() {
     let Some(small) = SmallDisk::mount("3m") else { return };
     let fixture = Fixture::at(tempfile::tempdir_in(small.dir.path()).unwrap());
     let script = "stty -opost; head -c 16000000 /dev/zero | tr '\\0' x; echo; echo the end; exit 5";
     let client = fixture.start(shell(script, true)).await;
     let ended = end(&client).await;
     assert_eq!(ended.exit.as_ref().unwrap().code, Some(5));
-    assert!(ended.log_end > 16_000_000, "every byte counts, recorded or not");
+    assert!(ended.log_end > 16_000_000, "the log offset includes dropped bytes");
     assert!(
         client.screen().await.unwrap().rows.iter().any(|row| row.ends_with("the end")),
-        "the screen lives on"
+        "the screen is still updated"
     );
-    client.reap().await.unwrap();
+    client.request_exit().await.unwrap();
     drop(client);
     let record = exit::read(&fixture.dir()).unwrap().unwrap();
     assert!(record.dropped_bytes > 10_000_000, "{}", record.dropped_bytes);
@@ -64,7 +64,7 @@ async fn a_full_disk_drops_output_but_not_the_end() {
         recorded += chunk.data.len() as u64;
         dropped += chunk.dropped_bytes;
     }
-    assert!(recorded > 1_000_000, "{recorded}: what was recorded is kept");
+    assert!(recorded > 1_000_000, "{recorded}: output from before the disk filled up must be kept");
     assert!(recorded + dropped <= ended.log_end);
 }
 
@@ -83,12 +83,12 @@ async fn recording_resumes_when_disk_space_is_freed() {
     })
     .await;
     std::fs::remove_file(&ballast).unwrap();
-    client.input(b"\n".to_vec(), false, "test").await.unwrap();
+    client.send_input(b"\n".to_vec(), false, "test").await.unwrap();
     let ended = end(&client).await;
     assert_eq!(ended.exit.as_ref().unwrap().code, Some(0));
     let mut viewer = Viewer::open(&client, raw_from(0)).await;
     viewer.until_exit().await;
     assert!(viewer.text().ends_with("recorded again\n"));
-    assert!(viewer.jumps >= 1, "a gap, and offsets that tell its length");
+    assert!(viewer.jumps >= 1, "dropped output must show as a gap in the offsets");
     assert_eq!(viewer.next, Some(ended.log_end));
 }

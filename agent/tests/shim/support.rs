@@ -1,13 +1,15 @@
-//! Fixtures for testing the shim, the process that supervises one runner and owns its terminal: a directory for one runner, a viewer (a
-//! client attached to the terminal), and functions that wait for conditions. A runner's fence is the mechanism that kills its whole process
-//! tree.
+//! Fixtures for testing the shim, the process that supervises one runner and owns its terminal: a directory for one runner, a
+//! viewer (a client attached to the terminal), and functions that wait for conditions. A runner's fence is the mechanism that
+//! kills its whole process tree.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use stratavore_agent::runner::{Attachment, Client, FencePreference, Host, Launcher, StartError, StartSpec};
+use stratavore_agent::runner::{
+    Attachment, Client, FencePreference, HostCapabilities, Launcher, StartError, StartSpec,
+};
 use stratavore_agent::shim::fence::descendants;
 use stratavore_agent::shim::identity::Identity;
 use stratavore_agent::shim::wire::Lease;
@@ -42,7 +44,7 @@ impl Fixture {
     pub(crate) fn at(root: tempfile::TempDir) -> Self {
         let sockets = root.path().join("s");
         std::fs::create_dir_all(&sockets).unwrap();
-        let launcher = Launcher::new(Host::prepare(SCOPE), sockets).with_program(program());
+        let launcher = Launcher::new(HostCapabilities::prepare(SCOPE), sockets).with_program(program());
         Self {
             dir: root.path().join("runner"),
             root,
@@ -153,10 +155,10 @@ pub(crate) fn command(argv: &[&str], tty: bool) -> v1::RunnerStart {
 /// Waits until the runner has ended, and returns the last report of its state.
 pub(crate) async fn end(client: &Client) -> v1::Observation {
     let mut watch = client.watch();
-    let over = |seen: &v1::Observation| {
+    let has_ended = |seen: &v1::Observation| {
         matches!(seen.state(), v1::RunnerState::Terminated | v1::RunnerState::Failed)
     };
-    within(async { watch.wait_for(over).await.map(|seen| seen.clone()) }).await.expect("the shim died")
+    within(async { watch.wait_for(has_ended).await.map(|seen| seen.clone()) }).await.expect("the shim died")
 }
 
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
@@ -172,14 +174,14 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Living processes that have `tag` among their arguments, found from outside.
+/// Searches /proc for live processes that have `tag` among their arguments.
 pub(crate) fn pids_with_tag(tag: &str) -> Vec<i32> {
-    let has = |pid: &i32| {
+    let is_match = |pid: &i32| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).any(|word| word == tag.as_bytes())
-            && descendants::Stat::read(*pid).is_some_and(|stat| stat.alive())
+            && descendants::Stat::read(*pid).is_some_and(|stat| stat.is_alive())
     };
-    descendants::all().into_iter().filter(has).collect()
+    descendants::all_pids().into_iter().filter(is_match).collect()
 }
 
 /// A viewer that remembers what it was shown.
@@ -188,7 +190,7 @@ pub(crate) struct Viewer {
     pub(crate) ready: v1::AttachReady,
     /// All output bytes since the last snapshot (or since the start).
     pub(crate) output: Vec<u8>,
-    /// Offset of the byte after the last one seen, when any was.
+    /// The offset of the next expected byte. `None` until output or a snapshot has arrived.
     pub(crate) next: Option<u64>,
     pub(crate) snapshots: usize,
     pub(crate) screen: Vec<u8>,
@@ -232,7 +234,7 @@ impl Viewer {
         })
     }
 
-    /// Takes one message; false when the attachment has ended.
+    /// Waits for one message and processes it. Returns false when the attachment has ended.
     pub(crate) async fn step(&mut self) -> bool {
         let Some(response) = within(self.attachment.responses.recv()).await else { return false };
         self.take(response);
@@ -251,8 +253,8 @@ impl Viewer {
             Some(ResponseMessage::Output(output)) => {
                 self.jumps += usize::from(self.next.is_some_and(|next| next != output.offset));
                 self.next = Some(output.offset + output.data.len() as u64);
-                let kept = if output.stderr { &mut self.stderr } else { &mut self.output };
-                kept.extend_from_slice(&output.data);
+                let buffer = if output.stderr { &mut self.stderr } else { &mut self.output };
+                buffer.extend_from_slice(&output.data);
             }
             Some(ResponseMessage::Snapshot(snapshot)) => {
                 self.snapshots += 1;
@@ -261,7 +263,9 @@ impl Viewer {
                 self.output.clear();
             }
             Some(ResponseMessage::Driver(driver)) => self.driver = Some(driver),
-            Some(ResponseMessage::Query(query)) => panic!("{query:?} goes to a viewer that does not answer"),
+            Some(ResponseMessage::Query(query)) => {
+                panic!("{query:?} was sent to a viewer that does not answer terminal queries")
+            }
             Some(ResponseMessage::Taken(taken)) => self.taken = Some(taken.offset),
             Some(ResponseMessage::Exit(exit)) => self.exit = exit.exit,
             Some(ResponseMessage::Ready(_)) | None => {}
@@ -279,7 +283,7 @@ impl Viewer {
     pub(crate) async fn until_text(&mut self, text: &str) {
         let start = Instant::now();
         let mut from = 0;
-        // Only what is new is searched: floods are long.
+        // Search only the new output, because some tests print megabytes.
         while !self.output[from..].windows(text.len()).any(|window| window == text.as_bytes()) {
             from = self.output.len().saturating_sub(text.len());
             assert!(start.elapsed() < TIMEOUT, "never seen: {text}; {:?}", self.tail());
@@ -294,7 +298,7 @@ impl Viewer {
 
     pub(crate) async fn until_exit(&mut self) -> v1::Exit {
         while self.exit.is_none() && self.step().await {}
-        self.exit.clone().expect("no exit came")
+        self.exit.clone().expect("the attachment ended without an exit message")
     }
 
     pub(crate) fn text(&self) -> String {

@@ -1,5 +1,5 @@
-//! Tests the terminal that the shim, a runner's supervising process, provides: its size, its replies to queries, and that a viewer (an
-//! attached client) gets the same screen whenever it attaches. The driver is the one viewer that may type.
+//! Tests the terminal that the shim, a runner's supervising process, provides: its size, its replies to queries, and that a
+//! viewer (an attached client) gets the same screen whenever it attaches. The driver is the one viewer that may type.
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::attach_request::Message as RequestMessage;
@@ -16,7 +16,7 @@ fn grid(bytes: &[&[u8]], rows: u16, cols: u16) -> vt100::Parser {
 }
 
 #[tokio::test]
-async fn the_driver_sets_the_size_and_it_stays() {
+async fn the_size_set_by_the_driver_remains_after_it_detaches() {
     let fixture = Fixture::new();
     let client =
         fixture.start(shell("trap 'stty size' WINCH; stty size; while :; do sleep 0.02; done", true)).await;
@@ -28,7 +28,7 @@ async fn the_driver_sets_the_size_and_it_stays() {
     viewer.until_text("20 50").await;
     drop(driver);
     viewer
-        .until("nobody drives", |viewer| {
+        .until("there is no driver", |viewer| {
             viewer.driver.as_ref().is_some_and(|driver| driver.driver_name.is_empty())
         })
         .await;
@@ -56,31 +56,36 @@ async fn a_late_viewer_sees_what_an_early_one_sees() {
         printf '\\033[3;8r\\033[8;1Hscroll\\n\\n\\033[?25l\\033[12;1H'; read x; printf 'after'; read y";
     let client = fixture.start(shell(script, true)).await;
     let mut early = Viewer::open(&client, raw_from(0)).await;
-    early.until("all of it", |viewer| viewer.text().contains("[12;1H")).await;
+    early.until("the last escape sequence", |viewer| viewer.text().contains("[12;1H")).await;
     let mut late = Viewer::open(&client, sized(40, 120)).await;
     late.until("a snapshot", |viewer| viewer.snapshots == 1).await;
     late.type_in("\n").await;
     late.until_text("after").await;
     early.until_text("after").await;
-    let (native, joined) = (grid(&[&early.output], 40, 120), grid(&[&late.screen, &late.output], 40, 120));
+    let (early_grid, late_grid) =
+        (grid(&[&early.output], 40, 120), grid(&[&late.screen, &late.output], 40, 120));
     for (row, col) in (0..40).flat_map(|row| (0..120).map(move |col| (row, col))) {
-        let [joined, native] = [&joined, &native].map(|terminal| {
+        let [late_cell, early_cell] = [&late_grid, &early_grid].map(|terminal| {
             let cell = terminal.screen().cell(row, col).unwrap();
             (cell.contents().trim(), cell.fgcolor(), cell.bgcolor(), cell.bold())
         });
-        assert_eq!(joined, native, "row {row}, column {col}");
+        assert_eq!(late_cell, early_cell, "row {row}, column {col}");
     }
-    assert_eq!(joined.screen().cursor_position(), native.screen().cursor_position());
-    assert!(joined.screen().alternate_screen() && joined.screen().bracketed_paste());
-    assert!(joined.screen().hide_cursor());
+    assert_eq!(late_grid.screen().cursor_position(), early_grid.screen().cursor_position());
+    assert!(late_grid.screen().alternate_screen() && late_grid.screen().bracketed_paste());
+    assert!(late_grid.screen().hide_cursor());
     let text = client.screen().await.unwrap();
     assert!(text.alternate && text.cursor_hidden);
-    assert!(text.rows[2].ends_with("red"), "scrolled up twice with its region: {:?}", text.rows);
+    assert!(
+        text.rows[2].ends_with("red"),
+        "the text should have moved up two rows in the scroll region: {:?}",
+        text.rows
+    );
 }
 
 #[tokio::test]
 async fn full_screen_programs_redraw_at_another_size() {
-    for (argv, sign) in
+    for (argv, marker) in
         [(&["vim", "-u", "NONE", "-N", "-n", "/etc/passwd"][..], "root:"), (&["top", "-d", "60"][..], "PID")]
     {
         if !std::path::Path::new("/usr/bin").join(argv[0]).exists() {
@@ -91,8 +96,8 @@ async fn full_screen_programs_redraw_at_another_size() {
         let client = fixture.start(command(argv, true)).await;
         let mut first = Viewer::open(&client, sized(24, 80)).await;
         first
-            .until(sign, |viewer| {
-                viewer.text().contains(sign) || String::from_utf8_lossy(&viewer.screen).contains(sign)
+            .until(marker, |viewer| {
+                viewer.text().contains(marker) || String::from_utf8_lossy(&viewer.screen).contains(marker)
             })
             .await;
         drop(first);
@@ -106,17 +111,17 @@ async fn full_screen_programs_redraw_at_another_size() {
         let mut second = Viewer::open(&client, sized(rows, cols)).await;
         second.until("a snapshot", |viewer| viewer.snapshots == 1).await;
         second.until("the redraw", |viewer| viewer.output.len() > 200).await;
-        // What the viewer's terminal shows now is what the shim's screen shows.
+        // Wait until the viewer's terminal matches the shim's screen.
         for attempt in 0.. {
             let shown = grid(&[&second.screen, &second.output], 31, 97);
             let text = client.screen().await.unwrap();
             let viewed: Vec<String> =
                 shown.screen().rows(0, 97).map(|row| row.trim_end().to_owned()).collect();
-            if viewed == text.rows && viewed.iter().any(|row| row.contains(sign)) {
+            if viewed == text.rows && viewed.iter().any(|row| row.contains(marker)) {
                 assert_eq!(text.size, Some(v1::WindowSize { rows, cols }));
                 break;
             }
-            assert!(attempt < 200 && second.step().await, "{} never agrees", argv[0]);
+            assert!(attempt < 200 && second.step().await, "{}: the two screens never matched", argv[0]);
         }
         client.stop(true, "").await.unwrap();
         end(&client).await;

@@ -1,6 +1,6 @@
-//! Tests that no process of a runner survives its end. The shim, the process that supervises the runner, kills the whole process tree by
-//! means of a "fence": a cgroup, a PID namespace, or, as the weak fallback, a search for descendants. The prefix `p11_` names a rule in
-//! docs/protocol.md.
+//! Tests that no process of a runner survives its end. The shim, the process that supervises the runner, kills the whole process
+//! tree by means of a "fence": a cgroup, a PID namespace, or, as the weak fallback, a search for descendants. The prefix `p11_`
+//! names a rule in docs/protocol.md.
 
 use stratavore_agent::runner::FencePreference;
 use stratavore_agent::shim::fence::descendants;
@@ -8,13 +8,13 @@ use stratavore_proto::v1::RunnerState;
 
 use super::support::*;
 
-/// A worst-case daemon: forked twice, in its own session, with a clean environment, ignoring TERM, HUP and INT. It is found from outside
-/// by its last argument.
+/// A worst-case daemon: forked twice, in its own session, with a clean environment, ignoring TERM, HUP and INT. It is found from
+/// outside by its last argument.
 pub(crate) fn daemonise(tag: &str) -> String {
-    let deaf = "trap \"\" TERM HUP INT; while :; do sleep 1; done";
+    let script = "trap \"\" TERM HUP INT; while :; do sleep 1; done";
     format!(
         "(setsid env -i sh -c '(setsid sh -c \"{}\" deaf {tag} </dev/null >/dev/null 2>&1 &)' &)",
-        deaf.replace('"', "\\\"")
+        script.replace('"', "\\\"")
     )
 }
 
@@ -44,7 +44,7 @@ async fn assert_stop_kills_tree(fence: FencePreference, force: bool) {
 
 /// Whether this host lets us use that fence; prints a notice if not.
 pub(crate) fn is_available(fence: FencePreference) -> bool {
-    let features = stratavore_agent::runner::Host::prepare(SCOPE).features();
+    let features = stratavore_agent::runner::HostCapabilities::prepare(SCOPE).features();
     let has = |name: &str| features.iter().any(|feature| feature == name);
     let is_available = match fence {
         FencePreference::Cgroup => has("cgroup2"),
@@ -73,7 +73,7 @@ async fn a_daemon_that_ignores_signals_is_killed_under_every_fence() {
 }
 
 #[tokio::test]
-async fn a_command_that_ends_takes_its_tree_with_it() {
+async fn remaining_processes_are_killed_when_the_command_exits() {
     for fence in [FencePreference::Weak, FencePreference::Auto, FencePreference::PidNamespace] {
         if !is_available(fence) {
             continue;
@@ -87,7 +87,11 @@ async fn a_command_that_ends_takes_its_tree_with_it() {
         let client = fixture.start(shell(&script, false)).await;
         let ended = end(&client).await;
         assert_eq!(pids_with_tag(&tag), Vec::<i32>::new());
-        assert_eq!(ended.exit.unwrap().code, Some(3), "the command's own exit, not that of the sweep");
+        assert_eq!(
+            ended.exit.unwrap().code,
+            Some(3),
+            "killing the other processes must not change the exit code"
+        );
     }
 }
 
@@ -103,12 +107,12 @@ async fn an_interrupt_stops_a_program_that_handles_it() {
     let exit = viewer.until_exit().await;
     assert!(viewer.text().contains("bye"));
     assert_eq!((exit.code, exit.reason.as_str()), (Some(9), "host_stopped"));
-    let revs = end(&client).await.rev;
-    assert_eq!(revs, 4, "starting, running, stopping, terminated");
+    let revision = end(&client).await.rev;
+    assert_eq!(revision, 4, "one revision per state: starting, running, stopping, terminated");
 }
 
 #[tokio::test]
-async fn the_end_is_recorded_once_and_stays() {
+async fn the_exit_is_recorded_once_and_never_changes() {
     let fixture = Fixture::new();
     // Ignores the interrupt and is ended by TERM: the tree is gone halfway through the stop sequence.
     let client = fixture.start(shell("trap '' INT; echo up; exec sleep 1000", false)).await;
@@ -116,7 +120,7 @@ async fn the_end_is_recorded_once_and_stays() {
     viewer.until_text("up").await;
     client.stop(false, "").await.unwrap();
     let ended = end(&client).await;
-    // Well past every later stage, including KILL and its timeout.
+    // Wait until every later step of the stop sequence would have run, including KILL and its timeout.
     let waited = std::time::Instant::now();
     until("time passes", || waited.elapsed().as_millis() > 6500).await;
     let record = stratavore_agent::shim::exit::read(&fixture.dir()).unwrap().unwrap().observation.unwrap();
@@ -179,7 +183,7 @@ async fn p11_the_death_of_the_shim_kills_what_has_left_its_control_group() {
     }
     descendants::signal_all(&[fixture.identity().pid], rustix::process::Signal::KILL);
     until("the tree dies with its shim", || {
-        let is_alive = descendants::Stat::read(child).is_some_and(|stat| stat.alive());
+        let is_alive = descendants::Stat::read(child).is_some_and(|stat| stat.is_alive());
         pids_with_tag(&tag).is_empty() && !is_alive
     })
     .await;
@@ -187,8 +191,8 @@ async fn p11_the_death_of_the_shim_kills_what_has_left_its_control_group() {
 }
 
 #[tokio::test]
-async fn memory_limits_hold_where_the_host_has_them() {
-    let features = stratavore_agent::runner::Host::prepare(SCOPE).features();
+async fn memory_limits_are_enforced_where_the_host_supports_them() {
+    let features = stratavore_agent::runner::HostCapabilities::prepare(SCOPE).features();
     if !features.iter().any(|feature| feature == "limit-memory") {
         eprintln!("skipped: this host cannot limit memory for this user");
         return;
@@ -206,7 +210,7 @@ async fn memory_limits_hold_where_the_host_has_them() {
 }
 
 #[tokio::test]
-async fn a_host_that_goes_down_ends_its_runners_and_is_named_as_the_cause() {
+async fn a_host_shutdown_ends_the_runner_and_is_recorded_as_the_reason() {
     let fixture = Fixture::new();
     let client = fixture.start(command(&["sleep", "1000"], true)).await;
     let shim = fixture.identity().pid;
@@ -214,6 +218,6 @@ async fn a_host_that_goes_down_ends_its_runners_and_is_named_as_the_cause() {
     let ended = end(&client).await;
     assert_eq!(ended.reason, "host_shutdown");
     // No agent will collect the exit any more: it is on disk, and the shim does not delay shutdown.
-    until("the shim has gone", || !descendants::Stat::read(shim).is_some_and(|stat| stat.alive())).await;
+    until("the shim exits", || !descendants::Stat::read(shim).is_some_and(|stat| stat.is_alive())).await;
     assert_eq!(stratavore_agent::shim::exit::read(&fixture.dir()).unwrap().unwrap().observation, Some(ended));
 }

@@ -1,8 +1,8 @@
 //! Tests that typed text arrives exactly once despite failures, and that a program that does not read applies backpressure to the
 //! sender.
 //!
-//! The shim is the process that owns a runner's terminal. A viewer is a client attached to it, and the driver is the one viewer that may
-//! type. `taken` is the number of input bytes that the shim has confirmed.
+//! The shim is the process that owns a runner's terminal. A viewer is a client attached to it, and the driver is the one viewer
+//! that may type. `taken` is the number of input bytes that the shim has confirmed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn start_copying(fixture: &Fixture, waits: bool) -> (Client, PathBuf) {
 /// Ends the program with Ctrl-D, and asserts that it received exactly `typed`.
 async fn finish_and_compare(client: &Client, file: &Path, typed: &str) {
     // It may still be reading what was typed before.
-    while let Err(refused) = client.input(b"\x04".to_vec(), true, "test").await {
+    while let Err(refused) = client.send_input(b"\x04".to_vec(), true, "test").await {
         assert!(matches!(&refused, ClientError::Refused { code, .. } if code == "input_full"), "{refused:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -54,7 +54,7 @@ async fn typed_text_arrives_once_over_connections_that_break() {
     let mut connections = 0;
     while typing.waiting() > 0 {
         let mut viewer = Viewer::open(&client, counted_input("me", connections > 0)).await;
-        assert_eq!(typing.opened(viewer.ready.taken), 0);
+        assert_eq!(typing.on_connected(viewer.ready.taken), 0);
         assert!(viewer.ready.driver);
         // Each connection breaks with different data in flight.
         let messages = connections % 4;
@@ -64,7 +64,7 @@ async fn typed_text_arrives_once_over_connections_that_break() {
         }
         if messages > 0 && connections % 3 == 1 && typing.waiting() > 0 {
             let before = viewer.taken;
-            viewer.until("something is taken", |viewer| viewer.taken > before).await;
+            viewer.until("more input is confirmed", |viewer| viewer.taken > before).await;
         }
         connections += 1;
     }
@@ -73,10 +73,10 @@ async fn typed_text_arrives_once_over_connections_that_break() {
 }
 
 #[tokio::test]
-async fn a_program_that_does_not_read_holds_the_typist_back_and_loses_nothing() {
+async fn a_program_that_does_not_read_blocks_the_sender_and_no_input_is_lost() {
     let fixture = Fixture::new();
     let (client, file) = start_copying(&fixture, true).await;
-    // Not more lines than this: a terminal passes on 4 KiB at a time, and each piece needs three processes to be scheduled.
+    // More lines would be too slow: a terminal passes on 4 KiB at a time, and each piece needs three processes to be scheduled.
     let text = lines(60_000);
     let mut viewer = Viewer::open(&client, counted_input("me", false)).await;
     let (requests, typed) = (viewer.requests(), text.clone());
@@ -90,19 +90,19 @@ async fn a_program_that_does_not_read_holds_the_typist_back_and_loses_nothing() 
             offset += piece.len() as u64;
         }
     });
-    viewer.until("the first is taken", |viewer| viewer.taken > Some(0)).await;
+    viewer.until("some input is confirmed", |viewer| viewer.taken > Some(0)).await;
     // Each screen request runs the shim's event loop. After 200 without progress, the shim has stopped reading input.
-    let mut turns = 0;
-    while turns < 200 {
+    let mut idle_polls = 0;
+    while idle_polls < 200 {
         client.screen().await.unwrap();
         let before = viewer.taken;
         viewer.process_pending();
-        turns = if viewer.taken == before { turns + 1 } else { 0 };
+        idle_polls = if viewer.taken == before { idle_polls + 1 } else { 0 };
     }
     assert!(viewer.taken < Some(BUFFERED_MAX), "{:?} of {} bytes", viewer.taken, text.len());
     assert!(!sender.is_finished());
     std::fs::write(fixture.path().join("go"), "").unwrap();
-    viewer.until("all of it is taken", |viewer| viewer.taken == Some(text.len() as u64)).await;
+    viewer.until("all input is confirmed", |viewer| viewer.taken == Some(text.len() as u64)).await;
     sender.await.unwrap();
     finish_and_compare(&client, &file, &text).await;
 }
@@ -113,7 +113,7 @@ async fn a_reconnecting_viewer_does_not_displace_a_newer_driver() {
     let client = fixture.start(shell("stty -echo; while read line; do echo said:$line; done", true)).await;
     let anna = Viewer::try_open(&client, counted_input("anna", false), "anna").await.unwrap();
     let mut bert = Viewer::try_open(&client, counted_input("bert", true), "bert").await.unwrap();
-    // This user's old connection is still open, as one through a dead node would be.
+    // Anna reconnects while her old connection is still open, as it would be if its node had died.
     let mut again = Viewer::try_open(&client, counted_input("anna", true), "anna").await.unwrap();
     assert_eq!((again.ready.driver, again.ready.driver_name.as_str()), (false, "bert"));
     let stray = v1::AttachTyped { offset: 0, data: "anna\n".into() };
@@ -124,25 +124,25 @@ async fn a_reconnecting_viewer_does_not_displace_a_newer_driver() {
     again.until_text("said:bert").await;
     assert!(!again.text().contains("said:anna"));
     assert_eq!(again.taken, Some(0));
-    // The user's own old connection does not block this.
+    // Bert reconnects and is the driver again: his own old connection does not block him.
     let back = Viewer::try_open(&client, counted_input("bert", false), "bert").await.unwrap();
     assert_eq!((back.ready.driver, back.ready.taken), (true, Some(5)));
 }
 
 #[tokio::test]
-async fn what_is_sent_again_under_its_request_id_is_typed_once() {
+async fn input_resent_with_the_same_request_id_is_typed_once() {
     let fixture = Fixture::new();
     let (client, file) = start_copying(&fixture, false).await;
     for _ in 0..3 {
-        assert_eq!(client.input_once(b"one\n".to_vec(), false, "script", "1").await.unwrap(), Some(4));
-        assert_eq!(client.input_once(b"two\n".to_vec(), false, "script", "2").await.unwrap(), Some(4));
+        assert_eq!(client.send_input_once(b"one\n".to_vec(), false, "script", "1").await.unwrap(), Some(4));
+        assert_eq!(client.send_input_once(b"two\n".to_vec(), false, "script", "2").await.unwrap(), Some(4));
     }
-    assert_eq!(client.input_once(Vec::new(), false, "script", "3").await.unwrap(), Some(0));
-    assert_eq!(client.input_once(b"one\n".to_vec(), false, "script", "3").await.unwrap(), Some(4));
+    assert_eq!(client.send_input_once(Vec::new(), false, "script", "3").await.unwrap(), Some(0));
+    assert_eq!(client.send_input_once(b"one\n".to_vec(), false, "script", "3").await.unwrap(), Some(4));
     finish_and_compare(&client, &file, "one\ntwo\none\n").await;
-    // The result can still be queried after the program has ended, possibly because of this very input.
-    assert_eq!(client.input_once(b"two\n".to_vec(), false, "script", "2").await.unwrap(), Some(4));
-    match client.input_once(b"late\n".to_vec(), false, "script", "4").await {
+    // A retry gets the same result even after the program has ended, since the input itself may have ended it.
+    assert_eq!(client.send_input_once(b"two\n".to_vec(), false, "script", "2").await.unwrap(), Some(4));
+    match client.send_input_once(b"late\n".to_vec(), false, "script", "4").await {
         Err(ClientError::Refused { code, .. }) => assert_eq!(code, "runner_ended"),
         other => panic!("{other:?}"),
     }

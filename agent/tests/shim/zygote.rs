@@ -1,24 +1,24 @@
-//! Tests the zygote, a helper process of the agent that forks a shim (a runner's supervising process) for each start. Shims must keep
-//! running without it. A "fenced" runner is one whose processes are killed when its shim dies; the shim's parent, the guardian, sees to
-//! that.
+//! Tests the zygote, a helper process of the agent that forks a shim (a runner's supervising process) for each start. Shims must
+//! keep running without it. A "fenced" runner is one whose processes are killed when its shim dies; the shim's parent, the
+//! guardian, sees to that.
 
 use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
-use stratavore_agent::shim::fence::descendants::{Stat, all};
+use stratavore_agent::shim::fence::descendants::{Stat, all_pids};
 
 use crate::support::{Fixture, end, shell, until};
 
-/// Finds the fixture's zygote: a child of this process with the fixture's directory in its command line. The parent is checked because a
-/// new fork of the zygote has the same command line at first.
+/// Finds the fixture's zygote: a child of this process with the fixture's directory in its command line. The parent is checked
+/// because a new fork of the zygote has the same command line at first.
 fn zygote(fixture: &Fixture) -> Option<i32> {
     let root = fixture.path().to_string_lossy().into_owned();
-    all().into_iter().find(|pid| {
+    all_pids().into_iter().find(|pid| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).into_owned();
-        let mine =
+        let is_our_child =
             || Stat::read(*pid).is_some_and(|stat| u32::try_from(stat.parent) == Ok(std::process::id()));
-        line.starts_with("stratavore-shim\0zygote\0") && line.contains(&root) && mine()
+        line.starts_with("stratavore-shim\0zygote\0") && line.contains(&root) && is_our_child()
     })
 }
 
@@ -32,7 +32,7 @@ fn kill(pid: i32) {
 }
 
 fn is_alive(pid: i32) -> bool {
-    Stat::read(pid).is_some_and(|stat| stat.alive())
+    Stat::read(pid).is_some_and(|stat| stat.is_alive())
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn a_shim_is_forked_and_names_its_runner_in_its_command_line() {
     while parent > 1 && parent != zygote {
         parent = Stat::read(parent).unwrap().parent;
     }
-    assert_eq!(parent, zygote, "the shim is no child of the zygote");
+    assert_eq!(parent, zygote, "the shim is not a descendant of the zygote");
     client.stop(true, "").await.unwrap();
     end(&client).await;
 }
@@ -56,7 +56,7 @@ async fn searching_for_the_agent_by_name_finds_no_shim() {
     let fixture = Fixture::new();
     let client = fixture.start(shell("exec sleep 1000", true)).await;
     let identity = fixture.identity();
-    let found = |program: &str, arguments: &[&str]| {
+    let find_pids = |program: &str, arguments: &[&str]| {
         let output = std::process::Command::new(program).args(arguments).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect::<Vec<i32>>()
@@ -67,8 +67,8 @@ async fn searching_for_the_agent_by_name_finds_no_shim() {
         ("pgrep", &["stratavore-agen"]),
         ("pgrep", &["-f", "stratavore-agent"]),
     ] {
-        let named = found(program, arguments);
-        assert!(!named.contains(&identity.pid) && !named.contains(&guardian), "{program} {arguments:?}");
+        let pids = find_pids(program, arguments);
+        assert!(!pids.contains(&identity.pid) && !pids.contains(&guardian), "{program} {arguments:?}");
     }
     client.stop(true, "").await.unwrap();
     end(&client).await;
@@ -105,7 +105,7 @@ async fn a_dead_zygote_is_replaced_and_runners_start_without_one() {
     let client = fixture.start(shell("exit 7", true)).await;
     assert_eq!(end(&client).await.exit.unwrap().code, Some(7));
     assert!(zygote(&fixture).is_some_and(|second| second != first));
-    client.reap().await.unwrap();
+    client.request_exit().await.unwrap();
 
     let other = Fixture::new();
     // A socket cannot be bound at the path of a directory.
@@ -113,7 +113,7 @@ async fn a_dead_zygote_is_replaced_and_runners_start_without_one() {
     let client = other.start(shell("exit 8", true)).await;
     assert_eq!(end(&client).await.exit.unwrap().code, Some(8));
     assert_eq!(zygote(&other), None);
-    client.reap().await.unwrap();
+    client.request_exit().await.unwrap();
 }
 
 #[tokio::test]

@@ -28,14 +28,14 @@ struct Chain {
 impl Chains {
     /// A client's chains, each of which is just its certificate.
     pub(super) fn of_client(own: &Credentials) -> Result<Arc<Self>, Error> {
-        Self::of(own, |one| vec![one.certificate_der().clone()])
+        Self::of(own, |credentials| vec![credentials.certificate_der().clone()])
     }
 
-    /// A node's chains. Each certificate is followed by its CA, and a former CA by the current one: see [`present_ca`].
+    /// A node's chains: the certificate, its issuer, and then the current CA if the issuer is a former one. See [`ca_of_chain`].
     pub(super) fn of_node(own: &Credentials) -> Result<Arc<Self>, Error> {
-        Self::of(own, |one| {
-            let mut chain = vec![one.certificate_der().clone(), one.issuer_der().clone()];
-            if one.issuer_der() != own.ca_der() {
+        Self::of(own, |credentials| {
+            let mut chain = vec![credentials.certificate_der().clone(), credentials.issuer_der().clone()];
+            if credentials.issuer_der() != own.ca_der() {
                 chain.push(own.ca_der().clone());
             }
             chain
@@ -44,12 +44,15 @@ impl Chains {
 
     fn of(
         own: &Credentials,
-        chain: impl Fn(&Credentials) -> Vec<CertificateDer<'static>>,
+        build_chain: impl Fn(&Credentials) -> Vec<CertificateDer<'static>>,
     ) -> Result<Arc<Self>, Error> {
         let key = provider().key_provider.load_private_key(own.key().to_rustls())?;
-        let certified_key = |one: &Credentials| -> Result<Chain, Error> {
-            let issuer = name_of(one.issuer_der())?;
-            Ok(Chain { issuer, certified_key: Arc::new(CertifiedKey::new(chain(one), key.clone())) })
+        let certified_key = |credentials: &Credentials| -> Result<Chain, Error> {
+            let issuer = name_of(credentials.issuer_der())?;
+            Ok(Chain {
+                issuer,
+                certified_key: Arc::new(CertifiedKey::new(build_chain(credentials), key.clone())),
+            })
         };
         Ok(Arc::new(Self(own.certified().map(certified_key).collect::<Result<_, _>>()?)))
     }
@@ -79,11 +82,11 @@ impl ResolvesServerCert for Chains {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         match hello.certificate_authorities() {
             Some(names) => self.for_trusted_cas(names.iter().map(bytes)),
-            // An ordinary HTTP client. It should not have to trust a CA whose key a removed node has.
+            // An ordinary HTTP client gets the newest chain, because a removed node may have a former CA's key.
             None if hello.alpn().is_none_or(|mut offered| offered.any(|protocol| protocol == ALPN_HTTP1)) => {
                 self.0.first().map(|chain| chain.certified_key.clone())
             }
-            // Programs of the first release name no CA, and know only the first one.
+            // Programs of the first release send no CA names, and know only the oldest CA.
             None => self.0.last().map(|chain| chain.certified_key.clone()),
         }
     }
@@ -105,7 +108,7 @@ impl ResolvesClientCert for Chains {
 
 /// Returns the cluster's current CA, given the chain of a verified node: a node always sends that CA last.
 #[must_use]
-pub fn present_ca<'a, 'b>(chain: &'a [CertificateDer<'b>]) -> Option<&'a CertificateDer<'b>> {
+pub fn ca_of_chain<'a, 'b>(chain: &'a [CertificateDer<'b>]) -> Option<&'a CertificateDer<'b>> {
     match chain {
         [_, .., last] => Some(last),
         _ => None,

@@ -47,7 +47,7 @@ pub fn quic_client(own: &Credentials, trusted: Option<Vec<SpkiHash>>) -> Result<
 ///
 /// # Errors
 /// [`Error::Tls`].
-pub fn join_client(pin: SpkiHash, cluster_prefix: &str) -> Result<Arc<ClientConfig>, Error> {
+pub fn join_client_config(pin: SpkiHash, cluster_prefix: &str) -> Result<Arc<ClientConfig>, Error> {
     let verifier = Arc::new(PinnedServer::new(pin, cluster_prefix));
     let config = base(verifier)?.with_no_client_auth();
     Ok(finish(config, ALPN_HTTP2))

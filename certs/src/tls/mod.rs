@@ -15,8 +15,8 @@ use rustls::crypto::CryptoProvider;
 use rustls_pki_types::ServerName;
 
 pub use admission::{Admission, KeyStatus};
-pub use chains::present_ca;
-pub use client::{grpc_client, join_client, quic_client, raft_client};
+pub use chains::ca_of_chain;
+pub use client::{grpc_client, join_client_config, quic_client, raft_client};
 pub use peer::Peer;
 pub use refusal::Refusal;
 pub use server::{grpc_server, join_server, quic_server, raft_server};
@@ -29,7 +29,7 @@ pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 /// Protocol of the agents' QUIC port.
 pub const ALPN_AGENT: &[u8] = b"stratavore-agent/1";
 /// What clients give the TLS library as the server's name. It is neither sent nor checked: servers are verified by
-/// identity, so that an address may be anything that leads there.
+/// identity, so any address that reaches the server works.
 pub const SERVER_NAME: &str = "stratavore";
 
 /// [`SERVER_NAME`] in the form that tokio-rustls wants.

@@ -79,7 +79,7 @@ fn finish(
         }
     };
     config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
-    // A resumed session shows no certificate, so the registry would not be asked: a removed host would come back.
+    // A resumed session presents no certificate, so it would skip the registry and let a removed host reconnect.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(Arc::new(config))

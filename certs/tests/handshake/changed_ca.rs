@@ -42,9 +42,9 @@ async fn p18_a_client_that_trusts_the_new_ca_refuses_nodes_of_the_former_one() {
     let outcome = grpc_handshake(&alice, &own).await;
     outcome.client.unwrap();
     // The server's chain tells the client about the new CA.
-    let present = tls::present_ca(&outcome.chain).unwrap();
-    assert_eq!(present, second.certificate_der());
-    let updated_alice = alice.trusting(present).unwrap();
+    let current_ca = tls::ca_of_chain(&outcome.chain).unwrap();
+    assert_eq!(current_ca, second.certificate_der());
+    let updated_alice = alice.with_trusted_ca(current_ca).unwrap();
     grpc_handshake(&updated_alice, &own).await.client.unwrap();
     let fake = credentials(&first, &node(1));
     grpc_handshake(&alice, &fake).await.client.unwrap();
@@ -52,10 +52,10 @@ async fn p18_a_client_that_trusts_the_new_ca_refuses_nodes_of_the_former_one() {
 }
 
 #[tokio::test]
-async fn tokens_pin_the_present_ca_and_no_former_one() {
+async fn joining_needs_the_pin_of_the_current_ca() {
     let [first, second] = cas();
     let server = tls::join_server(&node_certified_by(1, &[&second, &first])).unwrap();
-    let join = |ca: &Ca| tls::join_client(ca.pin(), &CLUSTER[..8]).unwrap();
+    let join = |ca: &Ca| tls::join_client_config(ca.pin(), &CLUSTER[..8]).unwrap();
     handshake(server.clone(), join(&second)).await.client.unwrap();
     let refusal = handshake(server, join(&first)).await.refusal();
     assert_eq!(refusal, Refusal::Server(ServerError::Pin { pin: first.pin() }));
@@ -64,9 +64,9 @@ async fn tokens_pin_the_present_ca_and_no_former_one() {
 #[tokio::test]
 async fn nodes_with_different_newest_cas_connect_through_a_common_one() {
     let [first, second, third] = cas();
-    let [late, present] =
+    let [outdated, current] =
         [node_certified_by(1, &[&second, &first]), node_certified_by(2, &[&third, &second, &first])];
-    for (client, server, id) in [(&late, &present, 2), (&present, &late, 1)] {
+    for (client, server, id) in [(&outdated, &current, 2), (&current, &outdated, 1)] {
         let server = tls::raft_server(server, registry_answering(KeyStatus::Admit)).unwrap();
         handshake(server, tls::raft_client(client, id).unwrap()).await.client.unwrap();
     }
@@ -75,7 +75,7 @@ async fn nodes_with_different_newest_cas_connect_through_a_common_one() {
 #[tokio::test]
 async fn an_agent_trusts_the_keys_in_its_list_regardless_of_issuer() {
     let [first, second] = cas();
-    let machine = credentials(&first, &host()).trusting(second.certificate_der()).unwrap();
+    let machine = credentials(&first, &host()).with_trusted_ca(second.certificate_der()).unwrap();
     // A node restored from a backup that was taken before the CA changed.
     let restored = credentials(&first, &node(9));
     let handshake_trusting = async |keys: Option<Vec<SpkiHash>>| {
@@ -88,7 +88,7 @@ async fn an_agent_trusts_the_keys_in_its_list_regardless_of_issuer() {
     assert_eq!(handshake_trusting(None).await.refusal(), Refusal::ForeignServer);
 }
 
-/// Names no CA, like programs of the first release. Accepts any server, to see which certificates it presents.
+/// Sends no CA names, like programs of the first release. Accepts any server, to see which certificates it presents.
 #[derive(Debug)]
 struct VerifierWithoutCaNames;
 

@@ -76,17 +76,18 @@ struct Outcome {
 impl Outcome {
     #[track_caller]
     fn refusal(&self) -> Refusal {
-        assert!(self.server.is_err(), "the server took {:?}", self.server);
+        assert!(self.server.is_err(), "the server accepted the client and received {:?}", self.server);
         let error = self.client.as_ref().expect_err("the client was let in");
-        Refusal::find(error).unwrap_or_else(|| panic!("no verdict in {error:?}"))
+        Refusal::find(error).unwrap_or_else(|| panic!("no TLS refusal in {error:?}"))
     }
 }
 
 async fn handshake(server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Outcome {
-    let (near, far) = duplex(64 * 1024);
-    let (called, (server, peer, server_kind)) = tokio::join!(call(client, near), answer(server, far));
-    let (client, kind, chain) = called;
-    Outcome { client, server, peer, kinds: [kind, server_kind], chain }
+    let (client_io, server_io) = duplex(64 * 1024);
+    let (client_result, (server, peer, server_kind)) =
+        tokio::join!(call(client, client_io), answer(server, server_io));
+    let (client, client_kind, chain) = client_result;
+    Outcome { client, server, peer, kinds: [client_kind, server_kind], chain }
 }
 
 async fn call(
@@ -162,7 +163,7 @@ async fn each_port_admits_its_kinds_of_identity_and_identifies_the_peer() {
 }
 
 #[tokio::test]
-async fn the_wrong_kind_of_identity_is_told_so() {
+async fn each_port_refuses_the_wrong_kind_of_identity() {
     let Cluster { ca, node: own } = Cluster::new();
     let [alice, machine, second] = [user(), host(), node(2)].map(|identity| credentials(&ca, &identity));
     let registry = || registry_answering(KeyStatus::Admit);
@@ -199,7 +200,7 @@ async fn a_removed_key_sees_alert_44_and_an_unknown_one_does_not() {
 async fn a_foreign_ca_is_refused_by_both_sides() {
     let (ours, theirs) = (Cluster::new(), Cluster::new());
     let foreign_user = credentials(&theirs.ca, &user());
-    // The client is the first to see that the other end is not its cluster.
+    // The client checks the server's certificate first, so here the client refuses.
     let registry = registry_answering(KeyStatus::Admit);
     let server = tls::grpc_server(&ours.node, registry.clone()).unwrap();
     let outcome = handshake(server, tls::grpc_client(&foreign_user).unwrap()).await;
@@ -244,7 +245,7 @@ const EXPIRED_AND_NOT_YET_VALID: [fn() -> Validity; 2] = [
 ];
 
 #[tokio::test]
-async fn the_dates_of_a_certificate_keep_nobody_out_whose_key_is_registered() {
+async fn a_registered_key_is_admitted_regardless_of_certificate_dates() {
     let Cluster { ca, node: own } = Cluster::new();
     for validity in EXPIRED_AND_NOT_YET_VALID {
         let [alice, machine, second] = [user(), host(), node(2)].map(|who| issue(&ca, &who, validity()));
@@ -258,7 +259,7 @@ async fn the_dates_of_a_certificate_keep_nobody_out_whose_key_is_registered() {
                 (tls::quic_server(own, registry()).unwrap(), tls::quic_client(&machine, trusted).unwrap()),
                 (
                     tls::join_server(own).unwrap(),
-                    tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap(),
+                    tls::join_client_config(own.pin().unwrap(), &CLUSTER[..8]).unwrap(),
                 ),
             ];
             for (server, client) in cases {
@@ -269,7 +270,7 @@ async fn the_dates_of_a_certificate_keep_nobody_out_whose_key_is_registered() {
         }
         let server = tls::grpc_server(&own, registry_answering(KeyStatus::Revoked)).unwrap();
         let removed = handshake(server, tls::grpc_client(&alice).unwrap()).await.refusal();
-        assert_eq!(removed, Refusal::Revoked, "the registry is asked all the same");
+        assert_eq!(removed, Refusal::Revoked, "the registry must still be checked");
     }
 }
 
@@ -304,7 +305,7 @@ async fn only_nodes_can_be_servers() {
         let outcome = handshake(server, tls::grpc_client(&alice).unwrap()).await;
         assert_eq!(outcome.refusal(), Refusal::ForeignServer);
         let server = tls::join_server(fake).unwrap();
-        let client = tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
+        let client = tls::join_client_config(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
         assert_eq!(handshake(server, client).await.refusal(), Refusal::ForeignServer);
     }
 }
@@ -312,7 +313,7 @@ async fn only_nodes_can_be_servers() {
 #[tokio::test]
 async fn joining_needs_the_pin_and_no_certificate() {
     let Cluster { node: own, .. } = Cluster::new();
-    let client = tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
+    let client = tls::join_client_config(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
     let outcome = handshake(tls::join_server(&own).unwrap(), client).await;
     outcome.client.unwrap();
     assert_eq!(outcome.server.unwrap(), SECRET);
@@ -323,7 +324,7 @@ async fn joining_needs_the_pin_and_no_certificate() {
 async fn a_wrong_pin_ends_the_handshake_before_anything_is_sent() {
     let (ours, theirs) = (Cluster::new(), Cluster::new());
     let pin = ours.node.pin().unwrap();
-    let client = tls::join_client(pin, &CLUSTER[..8]).unwrap();
+    let client = tls::join_client_config(pin, &CLUSTER[..8]).unwrap();
     let outcome = handshake(tls::join_server(&theirs.node).unwrap(), client).await;
     // `refusal` also asserts that the server's side failed, so the server received no byte of the secret.
     assert_eq!(outcome.refusal(), Refusal::Server(ServerError::Pin { pin }));
@@ -344,14 +345,14 @@ async fn showing_the_pinned_ca_does_not_help_a_server_it_did_not_certify() {
         .with_single_cert(chain, key.into())
         .unwrap();
     fake.alpn_protocols = vec![tls::ALPN_HTTP2.to_vec()];
-    let client = tls::join_client(pin, &CLUSTER[..8]).unwrap();
+    let client = tls::join_client_config(pin, &CLUSTER[..8]).unwrap();
     assert_eq!(handshake(Arc::new(fake), client).await.refusal(), Refusal::ForeignServer);
 }
 
 #[tokio::test]
 async fn a_token_of_another_cluster_under_the_same_ca_is_refused() {
     let Cluster { node: own, .. } = Cluster::new();
-    let client = tls::join_client(own.pin().unwrap(), "zzzzzzzz").unwrap();
+    let client = tls::join_client_config(own.pin().unwrap(), "zzzzzzzz").unwrap();
     let refusal = handshake(tls::join_server(&own).unwrap(), client).await.refusal();
     assert!(matches!(refusal, Refusal::Server(ServerError::NotANode { .. })), "{refusal:?}");
 }
@@ -359,13 +360,13 @@ async fn a_token_of_another_cluster_under_the_same_ca_is_refused() {
 #[tokio::test]
 async fn the_raft_port_refuses_a_client_without_a_certificate() {
     let Cluster { node: own, .. } = Cluster::new();
-    let client = tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
+    let client = tls::join_client_config(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
     let server = tls::raft_server(&own, registry_answering(KeyStatus::Admit)).unwrap();
     assert_eq!(handshake(server, client).await.refusal(), Refusal::CertificateRequired);
 }
 
 #[tokio::test]
-async fn the_wrong_port_speaks_another_protocol() {
+async fn connecting_to_the_wrong_port_gives_a_protocol_error() {
     let Cluster { ca, node: own } = Cluster::new();
     let machine = credentials(&ca, &host());
     let server = tls::grpc_server(&own, registry_answering(KeyStatus::Admit)).unwrap();
@@ -379,12 +380,12 @@ async fn every_handshake_is_a_full_one_and_asks_the_registry() {
     let alice = credentials(&ca, &user());
     let registry = registry_answering(KeyStatus::Admit);
     let server = tls::grpc_server(&own, registry.clone()).unwrap();
-    // A client that would resume if it were given anything to resume with.
-    let mut eager = ClientConfig::clone(&tls::grpc_client(&alice).unwrap());
-    eager.resumption = rustls::client::Resumption::in_memory_sessions(8);
-    let eager = Arc::new(eager);
+    // A client that would resume its session if the server sent it a ticket.
+    let mut resuming = ClientConfig::clone(&tls::grpc_client(&alice).unwrap());
+    resuming.resumption = rustls::client::Resumption::in_memory_sessions(8);
+    let resuming = Arc::new(resuming);
     for round in 1..=3 {
-        let outcome = handshake(server.clone(), eager.clone()).await;
+        let outcome = handshake(server.clone(), resuming.clone()).await;
         outcome.client.unwrap();
         for kind in outcome.kinds {
             assert!(matches!(kind, Some(HandshakeKind::Full)), "round {round}: {kind:?}");
@@ -424,14 +425,14 @@ async fn tls12_is_refused() {
         tls::join_server(&own).unwrap(),
         tls::grpc_server(&own, registry_answering(KeyStatus::Admit)).unwrap(),
     ] {
-        let (mut near, far) = duplex(64 * 1024);
+        let (mut client_io, server_io) = duplex(64 * 1024);
         let client = async {
-            near.write_all(&hello_of_tls12()).await.unwrap();
+            client_io.write_all(&hello_of_tls12()).await.unwrap();
             let mut alert = [0; 7];
-            near.read_exact(&mut alert).await.unwrap();
+            client_io.read_exact(&mut alert).await.unwrap();
             alert
         };
-        let (alert, (accepted, ..)) = tokio::join!(client, answer(server, far));
+        let (alert, (accepted, ..)) = tokio::join!(client, answer(server, server_io));
         assert!(accepted.is_err());
         // Record type alert, level fatal, protocol_version.
         assert_eq!((alert[0], alert[5], alert[6]), (21, 2, 70), "{alert:?}");

@@ -78,14 +78,15 @@ pub(super) struct Act {
     pub(super) how: u64,
 }
 
-fn drawn<T>(from: Vec<T>, whom: u64) -> Option<T> {
-    let at = usize::try_from(whom % from.len().max(1) as u64).unwrap_or(0);
-    from.into_iter().nth(at)
+/// Picks one of `items` using a random number; `None` if there are none.
+fn drawn<T>(items: Vec<T>, random: u64) -> Option<T> {
+    let index = usize::try_from(random % items.len().max(1) as u64).unwrap_or(0);
+    items.into_iter().nth(index)
 }
 
 impl World {
-    pub(super) fn act(&mut self, at: usize) {
-        let Act { kind, whom, how, .. } = self.plan.acts[at];
+    pub(super) fn act(&mut self, index: usize) {
+        let Act { kind, whom, how, .. } = self.plan.acts[index];
         let state = &self.log.mirror;
         let command = match kind {
             ActKind::Launch => self.launch(whom, how),
@@ -99,8 +100,8 @@ impl World {
             ActKind::Restart => drawn_runner(state, whom, |_| true)
                 .map(|runner| Command::Restart(Restart { runner: runner.to_string() })),
             ActKind::Quota => {
-                let (name, usual) = PROJECTS[usize::try_from(whom % 2).unwrap_or(0)];
-                let max_runners = if how.is_multiple_of(2) { usual } else { 1 };
+                let (name, default_quota) = PROJECTS[usize::try_from(whom % 2).unwrap_or(0)];
+                let max_runners = if how.is_multiple_of(2) { default_quota } else { 1 };
                 name.parse().ok().map(|project| Command::SetQuota(SetQuota { project, max_runners }))
             }
             // Uncordoning a host declares that its clone is gone, which no operator does while the clone exists.
@@ -113,7 +114,7 @@ impl World {
                 let host = host.or_else(|| drawn_host(state, whom, |_| true));
                 host.map(|host| Command::DrainHost(DrainHost { host: host.to_string() }))
             }
-            ActKind::RemoveHost if state.hosts_present() > 1 => drawn_host(state, whom, |_| true)
+            ActKind::RemoveHost if state.present_host_count() > 1 => drawn_host(state, whom, |_| true)
                 .map(|host| Command::RemoveHost(RemoveHost { host: host.to_string(), force: true })),
             ActKind::Maintenance => {
                 let for_ms = if how.is_multiple_of(3) { 0 } else { 2_000 + how % 40_000 };
@@ -211,7 +212,7 @@ impl World {
         }
     }
 
-    /// Adds a node, unless there are many already.
+    /// Adds a node, unless the cluster already has `NODES_MAX`.
     fn add_node(&mut self) {
         if self.log.mirror.nodes().filter(|node| !node.removed).count() >= NODES_MAX {
             return;
@@ -228,14 +229,14 @@ impl World {
         self.question(Question::Join(RedeemToken { token: id, secret_sha256: [7; 32], spki, joiner }));
     }
 
-    /// Declares dead the runners whose end no host can report any more. A restored backup may show a runner
-    /// as alive although its host has already deleted the record of its end (rule P14 in docs/protocol.md).
+    /// Declares dead the runners whose exit no host can report any more. A restored backup may show a runner
+    /// as alive although its host has already deleted its exit record (rule P14 in docs/protocol.md).
     fn declare_unreported_dead(&mut self) {
         let state = &self.log.mirror;
         let forgotten = self.machines.iter().flat_map(|machine| &machine.disk.forgotten);
         let lost = forgotten.filter_map(|key| {
             let epoch = Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
-            let runner = state.runner(key.runner().parse().ok()?)?;
+            let runner = state.runner(key.runner_id().parse().ok()?)?;
             ((runner.lost.is_some() || !runner.settled) && runner.epoch == Some(epoch)).then_some(runner.id)
         });
         for runner in lost.collect::<Vec<_>>() {
@@ -244,7 +245,7 @@ impl World {
         }
     }
 
-    /// When everything heals, an operator reverts the changes that people made.
+    /// Once all faults have ended, an operator reverts the changes that people made.
     pub(super) fn undo_operator_changes(&mut self) {
         let hosts: Vec<(HostId, bool)> = self
             .log

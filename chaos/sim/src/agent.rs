@@ -24,9 +24,9 @@ use super::machine::Dir;
 use super::mutant::Mutant;
 use super::world::{SimEvent, World};
 
-/// As in the agent: a directory whose state is unclear is checked again, and a shim that accepts no stop request for this long is
-/// killed.
+/// As in the real agent: the delay before another attempt to adopt a shim that does not answer.
 const READOPT_PAUSE: Ns = SECOND;
+/// As in the real agent: a shim that does not answer a stop request for this long is killed.
 const UNRESPONSIVE_MAX: Ns = 16 * SECOND;
 
 /// The in-memory state of an agent process; a crash loses all of it.
@@ -48,6 +48,7 @@ pub(super) struct Agent {
     /// When a node of the host's own cluster last answered, plus any pause in renewals that the node allowed.
     /// The agent tries a restored cluster only after a long silence (rule P1 in docs/protocol.md).
     pub(super) answered_at: Ns,
+    /// The highest connection number that a node has reported as already used.
     pub(super) used: u64,
     tick_at: Ns,
 }
@@ -75,7 +76,7 @@ impl World {
         if self.is(Mutant::RestartRenewsLease) {
             attached.iter().for_each(|key| self.refresh_deadline(machine, key));
         }
-        let (observed, unclear) = (attached.clone(), inventory.undetermined.clone());
+        let (observed, undetermined) = (attached.clone(), inventory.undetermined.clone());
         let identity = self.identity(machine);
         let subject = &mut self.machines[machine];
         subject.agent_life += 1;
@@ -99,7 +100,7 @@ impl World {
         for key in observed {
             self.follow(machine, &key, false);
         }
-        for key in unclear {
+        for key in undetermined {
             self.at_agent(machine, MS, SimEvent::Readopt(key));
         }
         self.at_agent(machine, DISK_PERIOD, SimEvent::CheckDisk);
@@ -136,42 +137,42 @@ impl World {
             inventory.settled.push(key.clone());
         } else if let Some(shim) = shim.filter(|shim| shim.answers()) {
             attached.insert(key.clone());
-            inventory.observed.push(shim.report());
+            inventory.reports.push(shim.report());
         } else if shim.is_some() {
             inventory.undetermined.push(key.clone());
         } else if let Some(record) = &dir.record {
-            inventory.observed.push(record.clone());
+            inventory.reports.push(record.clone());
         } else if dir.identity.is_some() {
             let report = self.without_shim(machine, key);
-            inventory.observed.push(report);
+            inventory.reports.push(report);
         } else {
-            inventory.intended.push(key.clone());
+            inventory.not_started.push(key.clone());
         }
     }
 
     /// Passes a shim's report to the core, and every later change to it.
-    fn follow(&mut self, machine: usize, key: &RunnerKey, again: bool) {
+    fn follow(&mut self, machine: usize, key: &RunnerKey, reconnected: bool) {
         let Some(shim) = self.machines[machine].shims.get(key) else { return };
-        let (report, held) = (shim.report(), shim.held());
+        let (report, lease) = (shim.report(), shim.held());
         if let Some(agent) = &mut self.machines[machine].agent {
             agent.attached.insert(key.clone());
         }
-        if again {
-            self.notify_agent(machine, key, RunnerEvent::Readopted(report.clone()));
+        if reconnected {
+            self.notify_agent(machine, key, RunnerEvent::Reconnected(report.clone()));
         }
         self.notify_agent(machine, key, RunnerEvent::Observed(report));
-        self.notify_agent(machine, key, RunnerEvent::LeaseReported(Some(held)));
+        self.notify_agent(machine, key, RunnerEvent::DeadlineReported(Some(lease)));
     }
 
-    /// A shim died without reporting: kills its remaining processes and writes the record now.
+    /// A shim died without reporting: kills its remaining processes and writes the exit record for it.
     pub(super) fn without_shim(&mut self, machine: usize, key: &RunnerKey) -> v1::Observation {
         let wall = self.wall(self.machines[machine].ahead_ms);
         let (now, subject) = (self.now, &mut self.machines[machine]);
         let now_ns = subject.boottime_ns(now);
         let (boot, weak) = (subject.boot_id(machine), subject.plan.weak);
         let Some(dir) = subject.disk.dirs.get(key) else { return v1::Observation::default() };
-        let (written_in, started) = dir.identity.clone().unwrap_or_else(|| (boot.clone(), 0));
-        let rebooted = written_in != boot;
+        let (shim_boot, started) = dir.identity.clone().unwrap_or_else(|| (boot.clone(), 0));
+        let rebooted = shim_boot != boot;
         let mut leftovers = Vec::new();
         if let Some(shim) = subject.shims.get_mut(key).filter(|_| !rebooted) {
             shim.kill_tree();
@@ -179,21 +180,21 @@ impl World {
                 leftovers.push("7 stuck".to_owned());
             }
         }
-        let gone = DeadShim {
+        let dead_shim = DeadShim {
             rebooted,
             deadline_passed: dir.deadline_ns != 0 && dir.deadline_ns <= now_ns,
             leftovers,
-            fence: if weak { "weak" } else { "pidns" }.into(),
+            kill_mechanism: if weak { "weak" } else { "pidns" }.into(),
             started_at_unix_ms: started,
         };
         let ended = i64::try_from(wall).unwrap_or(i64::MAX);
-        let report = gone.observation(key.runner(), key.epoch().into(), 0, ended);
+        let report = dead_shim.into_exit_record(key.runner_id(), key.epoch().into(), 0, ended);
         self.record(machine, key, &report);
         report
     }
 
-    pub(super) fn agent_turn(&mut self, machine: usize, what: SimEvent) {
-        match what {
+    pub(super) fn agent_turn(&mut self, machine: usize, sim_event: SimEvent) {
+        match sim_event {
             SimEvent::Dialled { node, life, try_number } => self.dialled(machine, node, life, try_number),
             SimEvent::Redial => self.redial(machine),
             SimEvent::TrialTimeout(link) => self.trial_timeout(machine, link),
@@ -229,7 +230,7 @@ impl World {
     fn report(&mut self, machine: usize) {
         while let Some(agent) = &mut self.machines[machine].agent {
             let Some(link) = agent.link else { return };
-            let Some(observed) = agent.core.take_observed() else { return };
+            let Some(observed) = agent.core.take_queued_reports() else { return };
             self.send_to_node(link, agent_message::Message::Observed(observed));
         }
     }
@@ -272,7 +273,7 @@ impl World {
             Effect::Spawn { key, start, deadline } => self.spawn(machine, &key, &start, deadline),
             Effect::SetDeadline { key, deadline, lower } => {
                 let agent = self.machines[machine].agent.as_ref();
-                if agent.is_some_and(|agent| agent.deadlines.want(&key, deadline, lower)) {
+                if agent.is_some_and(|agent| agent.deadlines.enqueue(&key, deadline, lower)) {
                     self.at_agent(machine, MS, SimEvent::DeliverDeadline(key));
                 }
             }
@@ -287,7 +288,7 @@ impl World {
                 }
             }
             Effect::ReportLoad => {}
-            Effect::Failover(request) => self.seek_other_node(machine, request.kind),
+            Effect::Failover(request) => self.seek_other_node(machine, request.cause),
             Effect::Exit(finish) => self.finished(machine, finish),
         }
     }
@@ -307,22 +308,22 @@ impl World {
 
     fn deliver_deadline(&mut self, machine: usize, key: &RunnerKey) {
         let Some(agent) = &self.machines[machine].agent else { return };
-        let Some(request) = agent.deadlines.next(key) else { return };
-        let follows = agent.attached.contains(key);
+        let Some(request) = agent.deadlines.take_next(key) else { return };
+        let is_attached = agent.attached.contains(key);
         let subject = &mut self.machines[machine];
-        if let Some(shim) = subject.shims.get_mut(key).filter(|shim| shim.alive && follows) {
+        if let Some(shim) = subject.shims.get_mut(key).filter(|shim| shim.alive && is_attached) {
             let answers = shim.answers();
             let reported = answers.then(|| {
                 shim.set_lease(wire::SetLease {
                     deadline_ns: request.deadline.to_wire(),
-                    lower: request.lower,
+                    lower: request.allow_earlier,
                 });
                 shim.held()
             });
-            if let (Some(held), Some(dir)) = (reported, subject.disk.dirs.get_mut(key)) {
-                dir.deadline_ns = held.deadline.to_wire();
+            if let (Some(lease), Some(dir)) = (reported, subject.disk.dirs.get_mut(key)) {
+                dir.deadline_ns = lease.deadline.to_wire();
             }
-            self.notify_agent(machine, key, RunnerEvent::LeaseReported(reported));
+            self.notify_agent(machine, key, RunnerEvent::DeadlineReported(reported));
             self.schedule_wake(machine, key);
         }
         self.at_agent(machine, MS, SimEvent::DeliverDeadline(key.clone()));
@@ -330,11 +331,11 @@ impl World {
 
     fn order_stop(&mut self, machine: usize, key: &RunnerKey, force: bool, reason: &str) {
         let Some(agent) = &self.machines[machine].agent else { return };
-        let (follows, now) = (agent.attached.contains(key), self.now);
+        let (is_attached, now) = (agent.attached.contains(key), self.now);
         let Some(shim) = self.machines[machine].shims.get_mut(key).filter(|shim| shim.alive) else { return };
         if shim.answers() {
             shim.unresponsive_since = None;
-            if follows {
+            if is_attached {
                 self.stop_shim(machine, key, force, reason);
             }
             return;
@@ -351,12 +352,12 @@ impl World {
         if let Some(agent) = &mut subject.agent {
             agent.attached.remove(key);
         }
-        let again = |world: &mut Self, after| world.at_agent(machine, after, SimEvent::Readopt(key.clone()));
+        let retry = |world: &mut Self, after| world.at_agent(machine, after, SimEvent::Readopt(key.clone()));
         if let Some(shim) = subject.shims.get(key).filter(|shim| shim.alive) {
             if shim.answers() {
                 return self.follow(machine, key, true);
             }
-            return again(self, READOPT_PAUSE);
+            return retry(self, READOPT_PAUSE);
         }
         let event = match subject.disk.dirs.get(key) {
             Some(dir) if dir.record.is_some() => dir.record.clone().map(RunnerEvent::Observed),

@@ -13,7 +13,7 @@ impl World {
     /// Returns the planned fault with the target and duration that it needs at this moment.
     pub(super) fn aim(&self, fault: Fault) -> Fault {
         let hold = self.plan.lease.hold_ms * MS;
-        // The end of the fault must find the same machine, even if others join meanwhile.
+        // Resolve the target now, so that the fault ends on the same machine even if others join meanwhile.
         let machine = self.machine_of(fault.whom) as u64;
         match fault.kind {
             FaultKind::SplitLeader => {

@@ -1,12 +1,12 @@
 //! Simulated wall clocks and calendars: clocks that are each wrong by a different amount, and months in which nothing happens.
 //!
-//! Machines that are on during such months keep counting durations, and those that were off begin a new boot: the only trace of the
-//! months is the calendar date. So here they pass in an instant.
+//! Machines that stay on during such months keep measuring durations as usual, and those that were off reboot. Only the calendar
+//! date shows that the months have passed, so the simulation skips them by advancing the date.
 
 use std::collections::BTreeSet;
 
 use stratavore_model::{DAY_MS, NodeId};
-use stratavore_node::sans_io::{Clocks, is_off};
+use stratavore_node::sans_io::{VoterClocks, exceeds_skew_tolerance};
 
 use super::clock::{Ns, SECOND, wall_ms};
 use super::faults::Fault;
@@ -33,15 +33,15 @@ const ALONE_BEFORE: Ns = 190 * SECOND;
 /// How long a node remembers its samples of the other nodes' clocks (rule P4 in docs/protocol.md).
 const REMEMBERED: Ns = 600 * SECOND;
 
-/// How far ahead a wrong clock is when correct clocks show `now_ms`.
-pub(super) fn error_ms(drawn: u64, now_ms: u64) -> i64 {
+/// Derives from `random` how far ahead a wrong clock is (negative: behind) when the correct time is `now_ms`.
+pub(super) fn error_ms(random: u64, now_ms: u64) -> i64 {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    if drawn.is_multiple_of(WITHOUT_BATTERY) {
+    if random.is_multiple_of(WITHOUT_BATTERY) {
         return -signed(now_ms);
     }
-    let scale = usize::try_from((drawn >> 8) % WRONG_BY_MS.len() as u64).unwrap_or(0);
-    let most = WRONG_BY_MS[scale];
-    signed((drawn >> 16) % (2 * most)) - signed(most)
+    let scale = usize::try_from((random >> 8) % WRONG_BY_MS.len() as u64).unwrap_or(0);
+    let max_ms = WRONG_BY_MS[scale];
+    signed((random >> 16) % (2 * max_ms)) - signed(max_ms)
 }
 
 impl World {
@@ -53,26 +53,27 @@ impl World {
 
     pub(super) fn set_node_clock(&mut self, node: usize, ahead_ms: i64) {
         let now = self.now;
-        let subject = &mut self.nodes[node];
-        if is_off(subject.ahead_ms) {
-            subject.was_off_at = Some(now);
+        let sim_node = &mut self.nodes[node];
+        if exceeds_skew_tolerance(sim_node.ahead_ms) {
+            sim_node.was_off_at = Some(now);
         }
-        subject.ahead_ms = ahead_ms;
+        sim_node.ahead_ms = ahead_ms;
     }
 
     /// Whether other nodes may consider this node's clock wrong, now or from remembered samples.
     pub(super) fn has_suspect_clock(&self, node: usize) -> bool {
-        let subject = &self.nodes[node];
-        is_off(subject.ahead_ms) || subject.was_off_at.is_some_and(|at| self.now < at + REMEMBERED)
+        let sim_node = &self.nodes[node];
+        exceeds_skew_tolerance(sim_node.ahead_ms)
+            || sim_node.was_off_at.is_some_and(|at| self.now < at + REMEMBERED)
     }
 
-    /// One clock is set wrong.
-    pub(super) fn step_clock(&mut self, node: usize, machine: usize, drawn: u64) {
-        let by = error_ms(drawn >> 2, self.wall(0));
-        if drawn.is_multiple_of(3) {
-            self.machines[machine].ahead_ms = by;
+    /// Sets either the node's or the machine's wall clock to a wrong time.
+    pub(super) fn step_clock(&mut self, node: usize, machine: usize, random: u64) {
+        let ahead_ms = error_ms(random >> 2, self.wall(0));
+        if random.is_multiple_of(3) {
+            self.machines[machine].ahead_ms = ahead_ms;
         } else {
-            self.set_node_clock(node, by);
+            self.set_node_clock(node, ahead_ms);
         }
     }
 
@@ -80,8 +81,8 @@ impl World {
     pub(super) fn set_all_clocks(&mut self) {
         let now_ms = self.wall(0);
         for node in 0..self.nodes.len() {
-            let by = error_ms(self.random.next(), now_ms);
-            self.set_node_clock(node, by);
+            let ahead_ms = error_ms(self.random.next(), now_ms);
+            self.set_node_clock(node, ahead_ms);
         }
         for machine in 0..self.machines.len() {
             self.machines[machine].ahead_ms = error_ms(self.random.next(), now_ms);
@@ -91,7 +92,7 @@ impl World {
     /// The whole farm, a host or a node is switched off, and comes back after months.
     pub(super) fn months_off(&mut self, fault: &Fault) {
         let (node, machine) = (self.node_of(fault.whom), self.machine_of(fault.whom));
-        let before = match fault.other % 3 {
+        let delay = match fault.other % 3 {
             0 => {
                 (0..self.nodes.len()).for_each(|node| self.crash_node(node, 2 * FARM_OFF));
                 (0..self.machines.len()).for_each(|machine| self.power_off(machine, 2 * FARM_OFF));
@@ -107,17 +108,17 @@ impl World {
             }
         };
         let days = DAYS.0 + (fault.other >> 8) % (DAYS.1 - DAYS.0);
-        self.at(self.now + before, SimEvent::Months { days });
+        self.at(self.now + delay, SimEvent::Months { days });
     }
 
     pub(super) fn pass_months(&mut self, days: u64) {
         self.note(|| format!("{days} days pass"));
         self.skipped_ms += days * DAY_MS;
         self.clients.give_up(self.now);
-        // Since then, the samples of the other nodes' clocks have been forgotten and collected again.
+        // In that time each node would have dropped its samples of the other nodes' clocks and collected new ones.
         let voters: BTreeSet<NodeId> = self.voters().map(node_id).collect();
         for (number, node) in self.nodes.iter_mut().enumerate() {
-            node.clocks = Clocks::new(node_id(number));
+            node.clocks = VoterClocks::new(node_id(number));
             node.clocks.set_voters(voters.clone());
             node.clocks_at = 0;
         }
@@ -134,14 +135,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_are_wrong_by_seconds_and_by_years_and_either_way() {
+    fn clock_errors_can_be_small_or_large_in_both_directions() {
         let now_ms = wall_ms(0);
-        let drawn = (0..4000_u64).map(|n| error_ms(n.wrapping_mul(0x9e37_79b9_7f4a_7c15), now_ms));
-        let drawn: Vec<i64> = drawn.collect();
+        let errors = (0..4000_u64).map(|n| error_ms(n.wrapping_mul(0x9e37_79b9_7f4a_7c15), now_ms));
+        let errors: Vec<i64> = errors.collect();
         let year = i64::try_from(365 * DAY_MS).unwrap();
-        for fits in [-year..-5000, -5000..0, 0..5000, 5000..year] {
-            assert!(drawn.iter().any(|ms| fits.contains(ms)), "{fits:?}");
+        for range in [-year..-5000, -5000..0, 0..5000, 5000..year] {
+            assert!(errors.iter().any(|ms| range.contains(ms)), "{range:?}");
         }
-        assert!(drawn.iter().any(|ms| now_ms.saturating_add_signed(*ms) == 0), "none begins in 1970");
+        assert!(errors.iter().any(|ms| now_ms.saturating_add_signed(*ms) == 0), "no clock starts in 1970");
     }
 }

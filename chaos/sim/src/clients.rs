@@ -1,12 +1,12 @@
-//! Simulated people and programs that send requests to nodes and retry under the same request id when no answer comes, and the promises
-//! they received. An unanswered request has an unknown outcome; it never counts as not made.
+//! Simulated users and programs that send requests to nodes, and retry under the same request id when no answer comes. Also
+//! records what the cluster acknowledged to them. An unanswered request has an unknown outcome: it may still have taken effect.
 
 use std::collections::BTreeMap;
 
 use stratavore_cli::clock_skew::cluster_time_from_refusal;
 use stratavore_model::command::{Joiner, Launch, RedeemToken};
 use stratavore_model::{Actor, Command, Entry, Rejected, Reply, RunnerId};
-use stratavore_node::sans_io::{is_off, requests};
+use stratavore_node::sans_io::{exceeds_skew_tolerance, requests};
 use uuid::Uuid;
 
 use super::calendar::error_ms;
@@ -22,7 +22,7 @@ use super::world::{SimEvent, World};
 const ASK_AGAIN: Ns = 5 * SECOND;
 const GIVE_UP: Ns = 30 * SECOND;
 
-/// How long a node proposes the same entry again.
+/// How long a node keeps retrying a failed proposal.
 pub(super) const NODE_TIMEOUT: Ns = 15 * SECOND;
 
 /// The number of simulated users. Each has a machine with its own wall clock.
@@ -36,7 +36,7 @@ pub(super) enum Question {
     User(Command, Uuid),
     /// A request to join the cluster. The node recognises a retry by the joiner's key.
     Join(RedeemToken),
-    /// A request to lower the cluster's time; `times` counts how often the node has done so for this request.
+    /// A request to set the cluster's time back; `times` counts how often the node has done so for this request.
     Reset { request: Uuid, times: u8 },
 }
 
@@ -108,14 +108,14 @@ impl Clients {
         }
     }
 
-    /// A cluster restored from an earlier backup is not bound by later promises.
+    /// A cluster restored from an earlier backup need not keep what it acknowledged after that backup.
     pub(super) fn forget(&mut self) {
         self.promised.clear();
         self.launched.clear();
         self.joined.clear();
     }
 
-    /// Months have passed: nobody waits for an answer any more.
+    /// Makes every client stop waiting for an answer. Used when the simulation skips months.
     pub(super) fn give_up(&mut self, now: Ns) {
         self.clients.iter_mut().for_each(|client| client.until = client.until.min(now));
     }
@@ -123,8 +123,8 @@ impl Clients {
     /// The name of a request from the final round that has got no answer, if there is one.
     pub(super) fn unheard(&self) -> Option<&'static str> {
         let last_call = self.last_call?;
-        let unheard = self.clients.iter().find(|client| client.asked_at >= last_call && !client.answered);
-        unheard.map(|client| client.question.name())
+        let unanswered = self.clients.iter().find(|client| client.asked_at >= last_call && !client.answered);
+        unanswered.map(|client| client.question.name())
     }
 
     fn request_id(&mut self, now_ms: u64) -> Uuid {
@@ -167,8 +167,8 @@ impl World {
     pub(super) fn ask_once_more(&mut self) {
         self.clients.last_call = Some(self.now);
         for _ in 0..PEOPLE {
-            let (whom, how) = (self.random.next(), self.random.next());
-            if let Some(launch) = self.launch(whom, how) {
+            let (target, variant) = (self.random.next(), self.random.next());
+            if let Some(launch) = self.launch(target, variant) {
                 self.ask(launch);
             }
         }
@@ -192,9 +192,9 @@ impl World {
 
     fn send_question(&mut self, number: usize) {
         // A client that finds a node down tries the next address immediately.
-        let (drawn, nodes) = (self.clients.random.index(self.nodes.len()), self.nodes.len());
-        let answers = (drawn..drawn + nodes).map(|node| node % nodes).find(|node| self.nodes[*node].up);
-        let (node, up) = (answers.unwrap_or(drawn), answers.is_some());
+        let (picked, nodes) = (self.clients.random.index(self.nodes.len()), self.nodes.len());
+        let first_up = (picked..picked + nodes).map(|node| node % nodes).find(|node| self.nodes[*node].up);
+        let (node, up) = (first_up.unwrap_or(picked), first_up.is_some());
         let Some(client) = self.clients.clients.get_mut(number) else { return };
         client.attempts += 1;
         client.sent += u32::from(up);
@@ -243,17 +243,17 @@ impl World {
         self.propose_question(node, (number, attempt), question, until);
     }
 
-    /// The quota check of a mutant node.
+    /// The quota check that a node makes against its own state under the deliberate bug `Mutant::QuotaAtProposal`.
     fn has_capacity(&self, node: usize, launch: &Launch) -> bool {
         let state = &self.nodes[node].state;
         let max = state.project(&launch.project).map_or(0, |project| project.max_runners);
-        launch.ids.len() as u64 + u64::from(state.admitted(&launch.project)) <= u64::from(max)
+        launch.ids.len() as u64 + u64::from(state.admitted_runner_count(&launch.project)) <= u64::from(max)
     }
 
     pub(super) fn propose_question(
         &mut self,
         node: usize,
-        whose: (usize, u32),
+        (client, attempt): (usize, u32),
         question: Question,
         until: Ns,
     ) {
@@ -271,7 +271,6 @@ impl World {
             },
             Question::Reset { request, times } => self.reset_entry(node, *request, *times),
         };
-        let (client, attempt) = whose;
         self.propose_launch(
             node,
             entry,
@@ -311,7 +310,7 @@ impl World {
     pub(super) fn client_answer(&mut self, number: usize, attempt: u32, answer: Answer) {
         let now = self.now;
         let Some(client) = self.clients.clients.get_mut(number) else { return };
-        // A client that has given up gets no more answers, and one that started a new request gets none to its earlier one.
+        // Ignore the answer if the client has given up, or has since switched to a new request id.
         if now >= client.until || attempt < client.first {
             return;
         }
@@ -338,21 +337,22 @@ impl World {
         }
     }
 
-    /// As in the command line: a first attempt that was refused for its timestamp had no effect, so it is retried once with the
+    /// Behaves like the CLI: a first attempt that was refused for its timestamp had no effect, so it is retried once with the
     /// cluster's time.
     fn client_refused(&mut self, number: usize, rejected: &Rejected) {
-        let cluster_time = cluster_time_from_refusal(&requests::refused(rejected.clone()));
+        let cluster_time = cluster_time_from_refusal(&requests::status_for_rejection(rejected.clone()));
         let Some(client) = self.clients.clients.get(number) else { return };
-        let (is_first, unsure) = (client.first == 1, client.sent > 1);
-        let anew = cluster_time.filter(|_| is_first && !unsure && !self.is(Mutant::RefusedForGood));
+        let (is_first, maybe_applied) = (client.first == 1, client.sent > 1);
+        let retry_time =
+            cluster_time.filter(|_| is_first && !maybe_applied && !self.is(Mutant::RefusedForGood));
         self.check_refused(&Refusal {
             command: client.question.name(),
             rejected,
             asked_at: client.asked_at,
-            clock_is_right: !is_off(client.ahead_ms),
-            continues: unsure || anew.is_some(),
+            clock_is_right: !exceeds_skew_tolerance(client.ahead_ms),
+            continues: maybe_applied || retry_time.is_some(),
         });
-        let Some(request) = anew.map(|cluster_ms| self.clients.request_id(cluster_ms)) else { return };
+        let Some(request) = retry_time.map(|cluster_ms| self.clients.request_id(cluster_ms)) else { return };
         let Some(client) = self.clients.clients.get_mut(number) else { return };
         if let Question::User(_, id) | Question::Reset { request: id, .. } = &mut client.question {
             *id = request;

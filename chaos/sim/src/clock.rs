@@ -1,4 +1,4 @@
-//! Virtual time, and the clocks of machines against it.
+//! Simulated true time, and the machines' clocks, which drift from it.
 
 /// True time since the start of the simulation, in nanoseconds.
 pub(super) type Ns = u64;
@@ -6,7 +6,7 @@ pub(super) type Ns = u64;
 pub(super) const MS: Ns = 1_000_000;
 pub(super) const SECOND: Ns = 1000 * MS;
 
-/// The wall time at which every simulation starts, in ms of the Unix epoch.
+/// The wall time at which every simulation starts, in ms since the Unix epoch.
 const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
 
 /// A monotonic clock whose rate is slightly wrong: CLOCK_BOOTTIME of a host, CLOCK_MONOTONIC of a node.
@@ -30,7 +30,7 @@ impl Clock {
         Self { shown, since, ppm }
     }
 
-    /// What it shows at the true time `now`.
+    /// The clock's reading at the true time `now`.
     pub(super) fn at(&self, now: Ns) -> Ns {
         let passed = i128::from(now.saturating_sub(self.since));
         let counted = passed * (MILLION + i128::from(self.ppm)) / MILLION;
@@ -46,7 +46,7 @@ impl Clock {
     }
 }
 
-/// Wall time at the true time `now`, in ms of the Unix epoch.
+/// Wall time at the true time `now`, in ms since the Unix epoch.
 pub(super) const fn wall_ms(now: Ns) -> u64 {
     BEGAN_UNIX_MS + now / MS
 }

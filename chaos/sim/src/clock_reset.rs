@@ -3,7 +3,9 @@
 //! reset, checks a little later whether the time has stayed right, and repeats the reset if not.
 
 use stratavore_model::{Entry, Reply};
-use stratavore_node::sans_io::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
+use stratavore_node::sans_io::clock_reset::{
+    EXTRA_ATTEMPTS_MAX, RECHECK_DELAY, build_reset_command, is_cluster_time_ahead,
+};
 use uuid::Uuid;
 
 use super::clients::{NODE_TIMEOUT, Question};
@@ -12,7 +14,7 @@ use super::founding::admin;
 use super::mutant::Mutant;
 use super::world::{SimEvent, World};
 
-/// A reset that has been committed and that the node has yet to check.
+/// A reset that has been committed, and whose effect the node has yet to check.
 #[derive(Debug)]
 pub(super) struct Lowered {
     client: usize,
@@ -29,7 +31,7 @@ impl World {
 
     /// All clocks are right again. A user who sees that the cluster's time is wrong resets it.
     pub(super) fn reset_wrong_clock(&mut self) {
-        if is_ahead(&self.log.mirror, stratavore_model::Millis(self.wall(0))) {
+        if is_cluster_time_ahead(&self.log.mirror, stratavore_model::Millis(self.wall(0))) {
             self.reset_clock();
             self.extend_timeout();
         }
@@ -37,7 +39,7 @@ impl World {
 
     /// The entry that the node proposes for a request that has already caused `times` resets.
     pub(super) fn reset_entry(&self, node: usize, request: Uuid, times: u8) -> Entry {
-        let (id, command) = reset(&self.nodes[node].state, self.stamp(node), request, times);
+        let (id, command) = build_reset_command(&self.nodes[node].state, self.stamp(node), request, times);
         let id = if self.is(Mutant::ResetHasATime) { request } else { id };
         let at = self.wall_of_node(node);
         Entry { actor: admin(), request_id: Some(id), at, term: None, command }
@@ -53,18 +55,18 @@ impl World {
         reply: Reply,
     ) {
         let refused = reply.rejected().is_some();
-        if refused || times >= RESETS_MAX {
+        if refused || times >= EXTRA_ATTEMPTS_MAX {
             let reply = if times == 0 { reply } else { Reply::Done };
             return self.answer_client(node, (client, attempt), reply);
         }
-        let after = Ns::try_from(DECIDED_WITHIN.as_nanos()).unwrap_or(Ns::MAX);
+        let after = Ns::try_from(RECHECK_DELAY.as_nanos()).unwrap_or(Ns::MAX);
         let lowered = Lowered { client, attempt, request, times: times + 1 };
         self.at_node(node, after, SimEvent::CheckReset(lowered));
     }
 
     pub(super) fn check_reset(&mut self, node: usize, lowered: Lowered) {
         let Lowered { client, attempt, request, times } = lowered;
-        if is_ahead(&self.nodes[node].state, self.stamp(node)) {
+        if is_cluster_time_ahead(&self.nodes[node].state, self.stamp(node)) {
             let until = self.now + NODE_TIMEOUT;
             self.propose_question(node, (client, attempt), Question::Reset { request, times }, until);
         } else {

@@ -161,24 +161,24 @@ pub(super) fn play_safely(case: &Case, keep_log: bool) -> Outcome {
 }
 
 fn print_minimised(arguments: &Arguments, seed: u64) -> anyhow::Result<()> {
-    let whole = case(arguments, seed);
+    let original = case(arguments, seed);
     let max_wait = if arguments.whole { Duration::ZERO } else { SHRINK_TIMEOUT };
     if !arguments.whole {
         eprintln!("making seed {seed} small, for at most {} s", max_wait.as_secs());
     }
-    let shrunk = std::panic::catch_unwind(|| shrink(&whole, max_wait, &mut |line| eprintln!("  {line}")));
-    let (case, outcome) = shrunk.unwrap_or_else(|_| (whole.clone(), play_safely(&whole, true)));
+    let shrunk = std::panic::catch_unwind(|| shrink(&original, max_wait, &mut |line| eprintln!("  {line}")));
+    let (case, outcome) = shrunk.unwrap_or_else(|_| (original.clone(), play_safely(&original, true)));
     print_outcome(&case, &outcome);
     if let Some(path) = &arguments.save {
         Trace { case, digest: outcome.digest }.write(path)?;
         println!("run: stratavore-sim --replay {}", path.display());
     } else {
-        println!("run: {}", command_line(&whole));
+        println!("run: {}", command_line(&original));
     }
     Ok(())
 }
 
-/// The command that plays `case` again, with none of its faults and acts left out.
+/// The command line that reruns `case` in full, without minimising its faults and user actions.
 fn command_line(case: &Case) -> String {
     let mut words = vec![format!("stratavore-sim --seed {} --minutes {}", case.seed, case.minutes)];
     words.extend(case.only.iter().map(|kind| format!("--fault {}", kind.name())));

@@ -17,10 +17,10 @@ use super::node::Ask;
 use super::random::Random;
 use super::world::{SimEvent, World};
 
-/// A follower that lags by more gets a snapshot: its applied index jumps.
+/// A follower that lags by more than this many entries gets a snapshot, so its applied index jumps.
 const SNAPSHOT_LAG: usize = 40;
 
-/// A leader whose round nobody answers gives up after this long.
+/// How long a leader waits for answers to a leadership check before it gives up.
 const ROUND_TIMEOUT: Ns = SECOND;
 
 /// The worst-case time to sync a log on a disk that is overloaded, but not enough for raft to give up.
@@ -33,7 +33,7 @@ const COMMIT_RETRY: Ns = 50 * MS;
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) term: u64,
-    /// None: a leader's first, empty entry.
+    /// `None` for the empty entry that a leader commits at the start of its term.
     pub(super) entry: Option<Rc<Entry>>,
     pub(super) reply: Option<Reply>,
     /// The digest that every node's state must have after this entry (rule I12 in docs/protocol.md). Only
@@ -61,7 +61,7 @@ struct Pending {
 pub(super) struct Consensus {
     /// The committed entries; log index n is at position n - 1.
     pub(super) slots: Vec<Slot>,
-    /// Appended by the present leader, not committed.
+    /// Entries in flight: appended by the current leader, but not yet committed.
     tail: Vec<Pending>,
     pub(super) leader: Option<usize>,
     pub(super) term: u64,
@@ -117,14 +117,14 @@ impl Consensus {
 impl World {
     /// Whether `other` is running and the two nodes can reach each other.
     pub(super) fn hears(&self, node: usize, other: usize) -> bool {
-        let answers = self.nodes.get(other).is_some_and(|there| there.up && there.paused == 0);
-        other == node || (answers && self.network.is_connected(Endpoint::Node(node), Endpoint::Node(other)))
+        let running = self.nodes.get(other).is_some_and(|peer| peer.up && peer.paused == 0);
+        other == node || (running && self.network.is_connected(Endpoint::Node(node), Endpoint::Node(other)))
     }
 
     /// Whether the node can exchange messages with a majority of the voters.
     pub(super) fn has_quorum(&self, node: usize) -> bool {
-        let heard = self.voters().filter(|other| self.hears(node, *other)).count();
-        2 * heard > self.voters().count()
+        let reachable = self.voters().filter(|other| self.hears(node, *other)).count();
+        2 * reachable > self.voters().count()
     }
 
     /// Voters that could lead.
@@ -133,10 +133,11 @@ impl World {
     }
 
     pub(super) fn can_serve(&self, node: usize) -> bool {
-        self.nodes.get(node).is_some_and(|subject| subject.up && subject.paused == 0) && self.has_quorum(node)
+        self.nodes.get(node).is_some_and(|node| node.up && node.paused == 0) && self.has_quorum(node)
     }
 
-    /// Tracks which nodes can lead, which know the leader, and which lag.
+    /// Updates each node's view of the leader. If the leader can serve, catches followers up; if not, holds an election after
+    /// a timeout.
     pub(super) fn watch(&mut self) {
         for node in 0..self.nodes.len() {
             self.learn_leader(node);
@@ -175,8 +176,8 @@ impl World {
         } else if self.now - self.nodes[node].heard_at > 2 * SECOND {
             self.nodes[node].view = None;
         }
-        let believes = self.nodes[node].leads();
-        let deposed = believes.is_some_and(|term| self.log.leader != Some(node) || term != self.log.term);
+        let led_term = self.nodes[node].leads();
+        let deposed = led_term.is_some_and(|term| self.log.leader != Some(node) || term != self.log.term);
         let is_reached = (0..self.nodes.len()).any(|other| {
             other != node
                 && self.nodes[other].up
@@ -210,15 +211,15 @@ impl World {
         self.at(self.now + after, SimEvent::Commit(term));
     }
 
-    /// A needless election; half of them are planned, so that no entry in flight is lost.
-    pub(super) fn depose(&mut self, drawn: u64) {
+    /// Forces an election although none is needed. Half of them are orderly handovers, which lose no entry in flight.
+    pub(super) fn depose(&mut self, random: u64) {
         let able = self.able();
-        let Some(node) = able.get(usize::try_from(drawn % 7).unwrap_or(0) % able.len().max(1)).copied()
+        let Some(node) = able.get(usize::try_from(random % 7).unwrap_or(0) % able.len().max(1)).copied()
         else {
             return;
         };
         let length = self.log.tail.len();
-        let kept = if drawn.is_multiple_of(2) { length } else { self.log.random.index(length + 1) };
+        let kept = if random.is_multiple_of(2) { length } else { self.log.random.index(length + 1) };
         self.elect(node, kept);
     }
 
@@ -227,7 +228,7 @@ impl World {
         self.elect(to, self.log.tail.len());
     }
 
-    /// Appends at the present leader.
+    /// Appends an entry to the current leader's log, and schedules a commit.
     pub(super) fn append(&mut self, entry: Rc<Entry>, from: Option<Proposer>) {
         self.check_written(&entry);
         self.log.tail.push(Pending { term: self.log.term, entry, from });
@@ -283,7 +284,7 @@ impl World {
         }
     }
 
-    /// Commits the next entry of the sequence: its effect is decided here, and every invariant is checked.
+    /// Commits the next log entry: applies it to the reference state (`mirror`), and checks every invariant.
     pub(super) fn commit_one(&mut self, term: u64, entry: Rc<Entry>) {
         let before = self.log.mirror.clone();
         let index = self.log.committed() + 1;
@@ -346,20 +347,20 @@ impl World {
         let (mutant, replica) =
             (self.plan.mutant, Replica { number: node + 1, wall: self.wall_of_node(node) });
         let slots = &self.log.slots[usize::try_from(from).unwrap_or(0)..usize::try_from(upto).unwrap_or(0)];
-        let subject = &mut self.nodes[node];
+        let sim_node = &mut self.nodes[node];
         let mut changes = Changes::new();
         let mut differs = None;
         for (at, slot) in (from + 1..).zip(slots) {
             if let Some(entry) = &slot.entry {
                 let position = LogPosition { index: at, term: slot.term };
-                apply(mutant, replica, &mut subject.state, &mut changes, position, entry);
+                apply(mutant, replica, &mut sim_node.state, &mut changes, position, entry);
             }
-            if differs.is_none() && !i12_same_everywhere::holds(slot.digest, &mut subject.state) {
+            if differs.is_none() && !i12_same_everywhere::holds(slot.digest, &mut sim_node.state) {
                 differs = Some(at);
             }
         }
-        subject.applied = upto;
-        subject.offered = subject.offered.max(upto);
+        sim_node.applied = upto;
+        sim_node.offered = sim_node.offered.max(upto);
         let jumped = slots.len() > SNAPSHOT_LAG;
         if let Some(index) = differs {
             self.broken("I12", format!("node {} differs from the others at index {index}", node + 1));
@@ -380,8 +381,8 @@ impl World {
             return;
         }
         let leads = self.log.leader == Some(node) && self.log.term == term && self.log.began;
-        let asks = ask == Ask::Begin || !self.is(Mutant::LeaseWithoutQuorum);
-        let holds = !asks || (leads && self.has_quorum(node));
+        let needs_quorum = ask == Ask::Begin || !self.is(Mutant::LeaseWithoutQuorum);
+        let holds = !needs_quorum || (leads && self.has_quorum(node));
         let after = if holds { self.delay() } else { ROUND_TIMEOUT };
         self.at_node(node, after, SimEvent::RoundDone { term, ask, holds });
     }

@@ -34,7 +34,7 @@ impl World {
         self.at(self.now + 3 * SECOND, SimEvent::Crowd(machine));
     }
 
-    /// The runners are launched as soon as the project exists.
+    /// Launches the runners, or tries again in a second if the project or the host's slots are not there yet.
     pub(super) fn launch_crowd(&mut self, machine: usize) {
         let state = &self.log.mirror;
         let Ok(project) = PROJECT.parse() else { return };

@@ -1,4 +1,4 @@
-//! `stratavore-sim decisions`: benchmarks placement alone and in memory, which is the work of the leader's loop between two commits.
+//! `stratavore-sim decisions`: an in-memory benchmark of runner placement, which the leader computes between two commits.
 
 use std::time::{Duration, Instant};
 
@@ -20,12 +20,12 @@ const RUNNERS: usize = 50_000;
 const PROJECTS: usize = 10;
 /// Runners per launch: the most that one log entry carries.
 const PER_LAUNCH: usize = 1_000;
-/// Single placements, for the percentile.
+/// The number of one-runner placements that are timed for the 99th percentile.
 const SINGLES: usize = 500;
-/// Queued runners that no host takes.
+/// Queued runners that cannot be placed on any host.
 const STUCK: usize = 95_000;
 
-/// Prints decisions a second over a long queue, and how long one decision takes alone, as lines of "name value unit".
+/// Prints the decisions per second for a long queue, and the time for a single decision, as lines of "name value unit".
 pub fn run() {
     let mut lab = farm();
     for at in 0..RUNNERS / PER_LAUNCH {
@@ -41,7 +41,7 @@ pub fn run() {
             break;
         }
     }
-    assert_eq!(placed, RUNNERS, "there was room for all");
+    assert_eq!(placed, RUNNERS, "the hosts have enough slots for every runner");
     println!("scheduler_decisions {:.3} 1/s", placed as f64 / took.as_secs_f64());
     let single = (0..SINGLES).map(|_| {
         lab.launch("p0", 1);
@@ -63,9 +63,9 @@ fn percentile(mut times: Vec<Duration>, percent: usize) -> f64 {
 
 fn farm() -> Lab {
     let mut lab = Lab::new();
-    lab.checked = false;
+    lab.checks_invariants = false;
     for at in 0..HOSTS {
-        lab.host(&format!("h{at}"), SLOTS);
+        lab.add_connected_host(&format!("h{at}"), SLOTS);
     }
     for at in 0..PROJECTS {
         lab.create_project(&format!("p{at}"), 100_000).expect("a project");
@@ -81,14 +81,14 @@ fn timed(state: &State) -> (Plan, Duration) {
 
 fn commit(lab: &mut Lab, plan: &Plan) {
     let placements = plan.assign.iter().map(|(runner, host)| Placement { runner: *runner, host: *host });
-    lab.system(Command::Assign(Assign { placements: placements.collect() })).expect("placements");
+    lab.apply_as_system(Command::Assign(Assign { placements: placements.collect() })).expect("placements");
 }
 
-/// One plan while every slot is taken and a long queue waits.
+/// Times planning while every slot is taken and a long queue waits.
 fn full_cluster() -> Vec<Duration> {
     let mut lab = Lab::new();
-    lab.checked = false;
-    lab.host("only", 1);
+    lab.checks_invariants = false;
+    lab.add_connected_host("only", 1);
     lab.create_project("p0", 100_000).expect("a project");
     for _ in 0..STUCK / PER_LAUNCH {
         lab.launch("p0", PER_LAUNCH);
@@ -98,16 +98,16 @@ fn full_cluster() -> Vec<Duration> {
     samples(&lab.state)
 }
 
-/// One plan while there is free capacity, but no runner in a long queue fits.
+/// Times planning while there is free capacity, but no runner in a long queue fits.
 fn misfits() -> Vec<Duration> {
     let mut lab = Lab::new();
-    lab.checked = false;
-    lab.host("only", SLOTS);
+    lab.checks_invariants = false;
+    lab.add_connected_host("only", SLOTS);
     lab.create_project("p0", 100_000).expect("a project");
     for _ in 0..STUCK / PER_LAUNCH {
         let mut launch = lab.launch_command("p0", PER_LAUNCH);
         launch.spec.labels.insert("gpu".into(), "yes".into());
-        lab.user(Command::Launch(launch)).expect("a launch");
+        lab.apply_as_admin(Command::Launch(launch)).expect("a launch");
     }
     samples(&lab.state)
 }

@@ -22,7 +22,7 @@ const WELCOME_TIMEOUT: Ns = 10 * SECOND;
 /// The agent's longest pause between two passes over all nodes.
 const WAIT_MAX_MS: u64 = 8_000;
 
-/// Code of a refusal by a later incarnation than the one that the host follows.
+/// The refusal code from a node whose incarnation is later than the one that the host follows.
 const LATER: &str = "later_incarnation";
 
 /// A connection attempt in progress.
@@ -42,8 +42,8 @@ impl World {
     /// Dials the next node.
     pub(super) fn dial(&mut self, machine: usize, kind: Option<FailoverCause>) {
         let nodes = self.nodes.len();
-        let present = self.machines[machine].agent.as_ref().and_then(|agent| agent.link);
-        let avoid = present.and_then(|link| self.links.get(&link)).map(|link| link.node);
+        let current_link = self.machines[machine].agent.as_ref().and_then(|agent| agent.link);
+        let avoid = current_link.and_then(|link| self.links.get(&link)).map(|link| link.node);
         let Some(agent) = &mut self.machines[machine].agent else { return };
         agent.tries += 1;
         let (tries, mut node) = (agent.tries, (machine + usize::try_from(agent.tries).unwrap_or(0)) % nodes);
@@ -56,8 +56,9 @@ impl World {
         }
         agent.search = Some(Search { kind, try_number: tries, link: None, welcome: None, early: Vec::new() });
         let life = self.nodes[node].life;
-        let answers = (self.nodes[node].up && self.nodes[node].paused == 0) || self.is_rival(node);
-        let reached = answers && self.network.is_connected(Endpoint::Node(node), Endpoint::Machine(machine));
+        let listening = (self.nodes[node].up && self.nodes[node].paused == 0) || self.is_rival(node);
+        let reached =
+            listening && self.network.is_connected(Endpoint::Node(node), Endpoint::Machine(machine));
         let after = if reached { 3 * self.delay() } else { HANDSHAKE_TIMEOUT };
         let life = reached.then_some(life);
         self.at_agent(machine, after, SimEvent::Dialled { node, life, try_number: tries });
@@ -75,14 +76,14 @@ impl World {
         if agent.search.as_ref().is_none_or(|search| search.try_number != try_number) {
             return;
         }
-        let subject = &self.nodes[node];
-        if life != Some(subject.life) {
+        let sim_node = &self.nodes[node];
+        if life != Some(sim_node.life) {
             return self.search_failed(machine);
         }
-        if !subject.up {
+        if !sim_node.up {
             return self.greet_rival(machine);
         }
-        match self.admission(&subject.state, machine) {
+        match self.admission(&sim_node.state, machine) {
             Admission::Admitted => {}
             Admission::Removed => return self.take_link(machine, LinkEvent::Revoked),
             Admission::Unknown => {
@@ -133,16 +134,16 @@ impl World {
             if agent.link.is_some() {
                 return;
             }
-            // A round over all nodes has no pauses.
+            // The agent backs off only after it has tried every node.
             let rounds = agent.failures / u32::try_from(self.nodes.len()).unwrap_or(1);
-            let whole = agent.failures.is_multiple_of(u32::try_from(self.nodes.len()).unwrap_or(1));
-            if whole { (200_u64 << rounds.min(8)).min(WAIT_MAX_MS) } else { 1 }
+            let tried_all = agent.failures.is_multiple_of(u32::try_from(self.nodes.len()).unwrap_or(1));
+            if tried_all { (200_u64 << rounds.min(8)).min(WAIT_MAX_MS) } else { 1 }
         };
         let after = self.random.between(MS, wait * MS + 2 * MS);
         self.at_agent(machine, after, SimEvent::Redial);
     }
 
-    /// The core wants another link; the current one stays until the new one answers.
+    /// Dials another node at the request of the agent's core. The current link stays open until the new one answers.
     pub(super) fn seek_other_node(&mut self, machine: usize, kind: FailoverCause) {
         let agent = self.machines[machine].agent.as_ref();
         if agent.is_some_and(|agent| agent.link.is_some() && agent.search.is_none()) {
@@ -190,7 +191,7 @@ impl World {
     }
 
     fn on_trial_message(&mut self, machine: usize, link: usize, message: node_message::Message) {
-        let of_its_own = self.follows(machine) != 0;
+        let own_incarnation = self.follows(machine) != 0;
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let Some(agent) = &mut self.machines[machine].agent else { return };
         let Some(search) = &mut agent.search else { return };
@@ -210,8 +211,8 @@ impl World {
                 }
                 let host_epoch = welcome.host_epoch;
                 search.welcome = Some(Box::new(welcome));
-                let proven = matches!(search.kind, None | Some(FailoverCause::NodeStopping));
-                let renewal = if proven { None } else { agent.core.renewal(now_ns) };
+                let skip_renewal = matches!(search.kind, None | Some(FailoverCause::NodeStopping));
+                let renewal = if skip_renewal { None } else { agent.core.begin_renewal(now_ns) };
                 match renewal.filter(|renewal| renewal.host_epoch == host_epoch) {
                     Some(renewal) => self.send_to_node(link, agent_message::Message::Renewal(renewal)),
                     None => self.move_to(machine, link),
@@ -223,7 +224,7 @@ impl World {
             // The core handles a refusal whichever link it came on.
             node_message::Message::Refused(refused) => {
                 agent.used = agent.used.max(stratavore_agent::sans_io::highest_used_connection(&refused));
-                if of_its_own && proves_quorum(&refused.code) {
+                if own_incarnation && proves_quorum(&refused.code) {
                     agent.answered_at = self.now;
                 }
                 self.take_message(machine, node_message::Message::Refused(refused));
@@ -232,7 +233,7 @@ impl World {
         }
     }
 
-    /// The other link replaces the current one.
+    /// Switches the agent from its current link to the one on trial.
     fn move_to(&mut self, machine: usize, link: usize) {
         let Some(agent) = &mut self.machines[machine].agent else { return };
         let Some(Search { welcome: Some(welcome), early, .. }) = agent.search.take() else { return };

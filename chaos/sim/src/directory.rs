@@ -19,22 +19,22 @@ const COPYING: Ns = SECOND;
 
 impl World {
     /// Backs the directory up when the fault begins (`on`), and restores it when the fault ends.
-    pub(super) fn set_directory_back(&mut self, machine: usize, drawn: u64, on: bool) {
-        let subject = &mut self.machines[machine];
+    pub(super) fn set_directory_back(&mut self, machine: usize, random: u64, on: bool) {
+        let host = &mut self.machines[machine];
         if on {
-            subject.backup = Some(subject.disk.clone());
+            host.backup = Some(host.disk.clone());
             return;
         }
-        let Some(backup) = subject.backup.take() else { return };
-        if subject.retired || subject.cloned || self.has_unreported_start(machine) {
+        let Some(backup) = host.backup.take() else { return };
+        if host.retired || host.cloned || self.has_unreported_start(machine) {
             return;
         }
         self.agent_dies(machine);
         // Half of the time, runners newer than the backup have died too, so that only the cluster knows that they ran.
-        let mortal = self.machines[machine].shims.iter().filter(|(key, shim)| {
-            drawn.is_multiple_of(2) && shim.is_strong() && !shim.is_stuck() && !backup.dirs.contains_key(key)
+        let to_kill = self.machines[machine].shims.iter().filter(|(key, shim)| {
+            random.is_multiple_of(2) && shim.is_strong() && !shim.is_stuck() && !backup.dirs.contains_key(key)
         });
-        for key in mortal.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        for key in to_kill.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.shim_dies(machine, &key, "it was killed before the restore");
         }
         let name = self.machines[machine].name.clone();
@@ -48,8 +48,8 @@ impl World {
 
     /// Whether the machine has been given a runner that it has not yet reported to the cluster.
     fn has_unreported_start(&self, machine: usize) -> bool {
-        let subject = &self.machines[machine];
-        subject.disk.dirs.keys().chain(subject.shims.keys()).filter_map(named).any(|(runner, epoch)| {
+        let host = &self.machines[machine];
+        host.disk.dirs.keys().chain(host.shims.keys()).filter_map(named).any(|(runner, epoch)| {
             let known = self.log.mirror.runner(runner).filter(|known| known.epoch == Some(epoch));
             known.is_some_and(|known| known.is_live() && known.rev == 0)
         })
@@ -58,9 +58,9 @@ impl World {
     /// As at agent startup: running shims that the directory does not know are recorded in it again.
     pub(super) fn recover_shims(&mut self, machine: usize) {
         let boot = self.machines[machine].boot_id(machine);
-        let subject = &mut self.machines[machine];
-        for (key, shim) in subject.shims.iter().filter(|(_, shim)| shim.has_identity()) {
-            let dir = subject.disk.dirs.entry(key.clone()).or_insert_with(|| Dir::blank(self.now));
+        let host = &mut self.machines[machine];
+        for (key, shim) in host.shims.iter().filter(|(_, shim)| shim.has_identity()) {
+            let dir = host.disk.dirs.entry(key.clone()).or_insert_with(|| Dir::blank(self.now));
             if dir.identity.is_none() && dir.record.is_none() {
                 dir.identity = Some((boot.clone(), shim.report().started_at_unix_ms));
                 dir.deadline_ns = shim.held().deadline.to_wire();
@@ -69,8 +69,8 @@ impl World {
         }
     }
 
-    /// Gives the agent the recorded end of a runner's start. If no shim ever wrote to the directory, records
-    /// an end now.
+    /// Gives the agent the exit record of a runner's epoch. If no shim ever wrote to the directory, writes
+    /// that record now.
     pub(super) fn recall(&mut self, machine: usize, key: &RunnerKey) {
         let boot = self.machines[machine].boot_id(machine);
         let dirs = &mut self.machines[machine].disk.dirs;
@@ -88,19 +88,19 @@ impl World {
     }
 
     /// Boots a copy of the machine beside the original (rule P8 in docs/protocol.md). The copy is switched
-    /// off for good when the fault ends.
+    /// off permanently when the fault ends.
     pub(super) fn copy_machine(&mut self, machine: usize, on: bool) {
         if !on {
             return self.scrap_copies(machine);
         }
-        let subject = &self.machines[machine];
-        let ordered = subject.disk.dirs.values().any(|dir| dir.identity.is_none() && dir.record.is_none());
+        let host = &self.machines[machine];
+        let start_pending = host.disk.dirs.values().any(|dir| dir.identity.is_none() && dir.record.is_none());
         let state = &self.log.mirror;
-        let calm = !ordered
+        let safe_to_copy = !start_pending
             && !self.has_unreported_start(machine)
-            && state.is_at(VERSION_6)
-            && state.hosts_present() > 1;
-        if calm && subject.powered && !subject.retired && !subject.cloned {
+            && state.is_version_at_least(VERSION_6)
+            && state.present_host_count() > 1;
+        if safe_to_copy && host.powered && !host.retired && !host.cloned {
             self.clone_machine(machine, COPYING);
             if let Some(copy) = self.machines.last_mut() {
                 copy.copy_of = Some(machine);

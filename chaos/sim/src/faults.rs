@@ -18,7 +18,7 @@ macro_rules! kinds {
             /// Every kind.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
-            /// As it is named on the command line and in traces.
+            /// The name used on the command line and in traces.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
@@ -55,36 +55,36 @@ kinds! {
     KillShim = "kill-shim", 80;
     /// Every node dies at once.
     CrashAll = "crash-all", 50;
-    /// Power cut and start of a host.
+    /// A host loses power and boots again.
     Reboot = "reboot", 100;
-    /// A host stays off for long.
+    /// A host stays off for a long time.
     HostOff = "host-off", 100;
     /// The whole farm, a host or a node is off for months.
     MonthsOff = "months-off", 50;
-    /// The wall clock of a node or host is set.
+    /// The wall clock of a node or host jumps.
     ClockStep = "clock-step", 100;
     /// The wall clocks of all nodes and hosts are wrong, each by a different amount.
     AllClocks = "all-clocks", 50;
     /// The rate of a node's clock changes within what is allowed.
     ClockRate = "clock-rate", 70;
-    /// A host sleeps; CLOCK_BOOTTIME goes on.
+    /// A host is suspended; CLOCK_BOOTTIME keeps counting.
     Suspend = "suspend", 100;
     DiskFull = "disk-full", 80;
     /// Nodes sync their logs slowly: entries are committed late, while leadership checks stay fast.
     SlowLog = "slow-log", 100;
     /// Preparing a workspace takes seconds.
     SlowStart = "slow-start", 90;
-    /// An election without any need.
+    /// An election is held although the leader is healthy.
     Election = "election", 100;
     /// Answers to proposals get lost: the outcome is unknown.
     LostAnswer = "lost-answer", 100;
-    /// Processes that no signal ends (uninterruptible sleep).
+    /// Processes that no signal can kill (uninterruptible sleep).
     Stuck = "stuck", 40;
     /// A copy of a host's disk boots as a second machine. Only on request: see finding 3 in FINDINGS.md.
     Clone = "clone", 0;
     /// The cluster is restored from a backup.
     Restore = "restore", 25;
-    /// Nodes are restarted with the newer program, one by one; then somebody finalizes.
+    /// Nodes are restarted with the newer program, one by one; then an operator finalizes the upgrade.
     Upgrade = "upgrade", 60;
     /// A host boots again and again.
     BootLoop = "boot-loop", 60;
@@ -100,14 +100,14 @@ kinds! {
     Crowd = "crowd", 0;
     /// The leader and the hosts are cut off from the other nodes for longer than a hold.
     SplitLeader = "split-leader", 40;
-    /// An agent is frozen until about the moment of its fence, while proposals come twice.
+    /// An agent is frozen until about the moment its host is fenced, while proposals are duplicated.
     BackAtFence = "back-at-fence", 40;
     /// Commands finish on a silent host that is being drained.
     DoneUnheard = "done-unheard", 30;
 }
 
 impl FaultKind {
-    /// More than one per run would crowd out everything else.
+    /// Whether this fault happens at most once per run, because more would crowd out everything else.
     pub(super) const fn happens_once(self) -> bool {
         matches!(
             self,
@@ -115,7 +115,7 @@ impl FaultKind {
         )
     }
 
-    /// The kind of this name.
+    /// Looks up a kind by its name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| kind.name() == name)
@@ -236,21 +236,21 @@ impl World {
         }
     }
 
-    /// Blocks or unblocks the outgoing and incoming messages of `spot`, as `out` and `into` select.
-    fn cut_off(&mut self, spot: Endpoint, [out, into]: [bool; 2], on: bool) {
+    /// Blocks or unblocks the outgoing and incoming messages of `target`, as `out` and `into` select.
+    fn cut_off(&mut self, target: Endpoint, [out, into]: [bool; 2], on: bool) {
         for other in self.endpoints() {
-            if other != spot {
+            if other != target {
                 if out {
-                    self.network.block(spot, other, on);
+                    self.network.block(target, other, on);
                 }
                 if into {
-                    self.network.block(other, spot, on);
+                    self.network.block(other, target, on);
                 }
             }
         }
     }
 }
 
-fn count(of: &mut u32, on: bool) {
-    *of = if on { *of + 1 } else { of.saturating_sub(1) };
+fn count(active: &mut u32, on: bool) {
+    *active = if on { *active + 1 } else { active.saturating_sub(1) };
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use stratavore_model::Command;
 use stratavore_model::command::{EventRetention, Trim};
-use stratavore_node::sans_io::{Moment, Trimming};
+use stratavore_node::sans_io::{Moment, TrimSchedule};
 
 use super::clock::Ns;
 use super::node::{Done, Failure};
@@ -17,7 +17,7 @@ const EVENTS: EventRetention = EventRetention { age_ms: 0, count: 200_000, bytes
 /// A leader's trimming state, which lasts for one term.
 #[derive(Debug, Default)]
 pub(super) struct Trims {
-    core: Trimming,
+    core: TrimSchedule,
     check_at: Ns,
     under_way: bool,
 }
@@ -26,7 +26,7 @@ impl World {
     /// Checks periodically whether a table is over its limit, and trims if so.
     pub(super) fn check_table_limits(&mut self, node: usize) {
         let (now, interval) =
-            (self.now, Ns::try_from(Trimming::CHECK_INTERVAL.as_nanos()).unwrap_or(Ns::MAX));
+            (self.now, Ns::try_from(TrimSchedule::CHECK_INTERVAL.as_nanos()).unwrap_or(Ns::MAX));
         let Some(lead) = &mut self.nodes[node].lead else { return };
         if now >= lead.trims.check_at {
             lead.trims.check_at = now + interval;
@@ -35,12 +35,12 @@ impl World {
     }
 
     fn trim(&mut self, node: usize) {
-        let subject = &mut self.nodes[node];
-        let Some(lead) = subject.lead.as_mut().filter(|lead| !lead.trims.under_way) else { return };
+        let sim_node = &mut self.nodes[node];
+        let Some(lead) = sim_node.lead.as_mut().filter(|lead| !lead.trims.under_way) else { return };
         // The months that the simulation has skipped count as elapsed time too.
         let skipped = Duration::from_millis(self.skipped_ms);
-        let now = lead.moment(subject.clock.at(self.now)) + skipped;
-        if !lead.trims.core.is_due(now, subject.applied, &subject.state) {
+        let now = lead.moment(sim_node.clock.at(self.now)) + skipped;
+        if !lead.trims.core.is_due(now, sim_node.applied, &sim_node.state) {
             return;
         }
         lead.trims.under_way = true;

@@ -3,7 +3,7 @@
 //! for them before it restarts runners, and eventually an operator lets them join again.
 
 use stratavore_model::command::{Joiner, NoteForgotten, RedeemToken};
-use stratavore_model::query::{Admission, admission};
+use stratavore_model::query::{Admission, check_admission};
 use stratavore_model::{
     Actor, Command, Entry, Epoch, HostId, Role, RunnerId, SpkiHash, State, TokenRecord, TokenState, VERSION_6,
 };
@@ -17,7 +17,7 @@ use super::world::{SimEvent, World};
 /// How long a node waits before it proposes again to record a forgotten host.
 const RETRY: Ns = 500 * MS;
 
-/// Between two attempts to join again.
+/// The interval between two attempts to join again.
 const JOINS: Ns = 2 * SECOND;
 
 /// Extra time for a simulated agent to reach every node: unlike a real one, it dials them one at a time.
@@ -29,13 +29,13 @@ pub(super) const FORGOTTEN: &str = "host.forgotten";
 impl World {
     /// Whether a node with this state admits the machine's key.
     pub(super) fn admission(&self, state: &State, machine: usize) -> Admission {
-        let subject = &self.machines[machine];
-        admission(state, &subject.disk.spki, &Actor::Host(subject.host))
+        let machine = &self.machines[machine];
+        check_admission(state, &machine.disk.spki, &Actor::Host(machine.host))
     }
 
     /// Proposes to record a host that this node has just refused as unknown, if it is a forgotten one.
     pub(super) fn refused(&mut self, node: usize, host: HostId, spki: SpkiHash) {
-        if !self.nodes[node].state.has_forgotten(host, &spki) {
+        if !self.nodes[node].state.should_record_as_forgotten(host, &spki) {
             return;
         }
         let (actor, at) = (Actor::Node(node_id(node)), self.wall_of_node(node));
@@ -58,12 +58,12 @@ impl World {
 
     /// Rejoins a machine that the cluster does not know, with new tokens, until it succeeds.
     pub(super) fn bring_back(&mut self, machine: usize) {
-        let subject = &self.machines[machine];
-        let out = self.admission(&self.log.mirror, machine) == Admission::Unknown;
-        if !out || subject.retired || subject.scrapped {
+        let sim_machine = &self.machines[machine];
+        let unknown = self.admission(&self.log.mirror, machine) == Admission::Unknown;
+        if !unknown || sim_machine.retired || sim_machine.scrapped {
             return;
         }
-        let (id, slots, spki) = (subject.host, subject.plan.slots, subject.disk.spki);
+        let (id, slots, spki) = (sim_machine.host, sim_machine.plan.slots, sim_machine.disk.spki);
         let usable = |token: &&TokenRecord| token.role == Role::Host && token.state == TokenState::Unused;
         let now = self.log.mirror.now();
         let token = self.log.mirror.tokens().filter(usable).find(|token| now < token.expires_at);
@@ -116,7 +116,8 @@ impl World {
             // An operator abandoned the host along with its runners.
             Admission::Removed => true,
             Admission::Unknown => {
-                !self.log.mirror.is_at(VERSION_6) || self.now - self.machines[machine].unheard_at <= waited
+                !self.log.mirror.is_version_at_least(VERSION_6)
+                    || self.now - self.machines[machine].unheard_at <= waited
             }
         }
     }
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p30_a_restored_cluster_waits_for_longer_than_an_agent_is_silent() {
+    fn p30_a_restored_cluster_waits_longer_than_an_agent_takes_to_redial() {
         assert!(FORGOTTEN_HOSTS_WAIT > stratavore_agent::sans_io::REDIAL_INTERVAL_MAX);
     }
 }

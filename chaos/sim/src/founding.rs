@@ -52,7 +52,7 @@ impl World {
         CreateToken { id, role, ttl_ms: 0, labels: Default::default(), secret_sha256: [7; 32], roles: None }
     }
 
-    /// A setup entry: committed and known to every node immediately.
+    /// Commits a setup entry immediately, bypassing the simulated network.
     fn establish(&mut self, actor: Actor, command: Command) -> Option<Reply> {
         let at = Millis(self.wall(0));
         self.commit_one(1, Rc::new(Entry { actor, request_id: None, at, term: None, command }));
@@ -122,11 +122,11 @@ impl World {
         spki
     }
 
-    /// The node is stopped and started with a program that knows the newest version.
-    pub(super) fn upgrade_node(&mut self, drawn: u64) {
+    /// Restarts a random node that is not yet upgraded, with a program that supports the newest cluster version.
+    pub(super) fn upgrade_node(&mut self, random: u64) {
         let old = |node: &usize| self.nodes[*node].max_version < NEWEST_CLUSTER_VERSION;
         let old: Vec<usize> = (0..self.nodes.len()).filter(old).collect();
-        let at = usize::try_from(drawn % old.len().max(1) as u64).unwrap_or(0);
+        let at = usize::try_from(random % old.len().max(1) as u64).unwrap_or(0);
         if let Some(node) = old.get(at).copied() {
             self.note(|| format!("node {} gets the newer program", node + 1));
             self.nodes[node].max_version = NEWEST_CLUSTER_VERSION;
@@ -148,9 +148,9 @@ impl World {
     }
 
     /// Returns the log index and the state of a backup of random age.
-    pub(super) fn backup(&self, drawn: u64) -> (u64, State) {
+    pub(super) fn backup(&self, random: u64) -> (u64, State) {
         let committed = self.log.committed();
-        let age = BACKUP_AGE.0 + drawn % (BACKUP_AGE.1 - BACKUP_AGE.0);
+        let age = BACKUP_AGE.0 + random % (BACKUP_AGE.1 - BACKUP_AGE.0);
         let index = committed.saturating_sub(age).max(self.checks.founded_at);
         let mut state = State::new();
         let mut changes = Changes::new();
@@ -166,8 +166,8 @@ impl World {
 
     /// Restarts every node from the same backup, under the next incarnation (rules P1, P30 in
     /// docs/protocol.md).
-    pub(super) fn restore_backup(&mut self, drawn: u64) {
-        let (index, state) = self.backup(drawn);
+    pub(super) fn restore_backup(&mut self, random: u64) {
+        let (index, state) = self.backup(random);
         self.rival = None;
         self.note(|| format!("the cluster is restored from a backup of index {index}"));
         for node in 0..self.nodes.len() {
@@ -202,8 +202,8 @@ impl World {
         }
         let slots = u32::try_from(self.random.between(2, 7)).unwrap_or(2);
         let plan = HostPlan { slots, weak: false, ppm: 0 };
-        let asked = if let Joiner::Host { name, .. } = &redeem.joiner { name.as_ref() } else { None };
-        let name = asked.map_or_else(|| format!("host-{}", self.machines.len() + 1), ToString::to_string);
+        let requested = if let Joiner::Host { name, .. } = &redeem.joiner { name.as_ref() } else { None };
+        let name = requested.map_or_else(|| format!("host-{}", self.machines.len() + 1), ToString::to_string);
         self.add_machine(host, name, plan, Disk { spki: redeem.spki, ..Disk::default() });
     }
 }

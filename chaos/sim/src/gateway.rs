@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use stratavore_model::{Actor, Command, Entry, Epoch, HostId, HostState, Reply, RunnerId};
 use stratavore_node::sans_io::{
-    ChangedRunners, NewConnection, Periods, RenewalReply, SentState, acknowledgement, check_cluster,
-    hello_entry, known_starts, outcome, report_entry,
+    ChangedRunners, MessageIntervals, NewConnection, RenewalReply, SentState, already_started_runners,
+    build_acknowledgement, build_report_entry, check_cluster, hello_entry, interpret_hello_reply,
 };
 use stratavore_proto::v1::{self, agent_message, node_message};
 
@@ -30,7 +30,7 @@ const CONTACT: Ns = 6 * SECOND;
 /// How often a node confirms its state with the leader and does its periodic work.
 const PULSE: Ns = 250 * MS;
 
-/// How long a node keeps proposing reports again, and the pause between attempts.
+/// How long a node retries proposing reports, and the pause between attempts.
 const REPORT_TIMEOUT: Ns = 10 * SECOND;
 const REPORT_RETRY: Ns = 50 * MS;
 
@@ -40,10 +40,11 @@ const TICKETS_MAX: usize = 64;
 /// A mutant gateway refuses a hello that lists more runners than this.
 const LONG_LIST: usize = 3;
 
-const PERIODS: Periods = Periods { resync: Duration::from_secs(10), load_report: Duration::from_secs(600) };
+const PERIODS: MessageIntervals =
+    MessageIntervals { resync: Duration::from_secs(10), load_report: Duration::from_secs(600) };
 
 impl World {
-    /// What an agent sent has arrived.
+    /// Handles a message from an agent.
     pub(super) fn receive_from_agent(&mut self, node: usize, link: usize, payload: LinkMessage) {
         let Some(LinkMessage::Up(message)) = self.arrives(link, payload, true) else { return };
         let Some(machine) = self.links.get(&link).filter(|l| l.at_node).map(|l| l.machine) else { return };
@@ -72,7 +73,7 @@ impl World {
     fn hello(&mut self, node: usize, link: usize, host: HostId, hello: v1::Hello) {
         let state = &self.nodes[node].state;
         match state.host(host) {
-            // The cluster was restored from before it joined.
+            // The cluster was restored from a backup taken before the host joined.
             None => return self.close_link(link, None),
             Some(host) if host.state == HostState::Removed => {
                 return self.close_link(link, Some(removed()));
@@ -87,7 +88,7 @@ impl World {
             let refused = v1::Refused { code, message, covered: Vec::new() };
             return self.close_link(link, Some(node_message::Message::Refused(refused)));
         }
-        let (known, connection) = (known_starts(&hello), hello.connection);
+        let (known, connection) = (already_started_runners(&hello), hello.connection);
         let entry = hello_entry(host, node_id(node), hello, self.wall_of_node(node));
         self.propose(node, entry, Done::Hello { link, host, known, connection });
     }
@@ -109,30 +110,35 @@ impl World {
             let refused = v1::Refused { code, message, covered: Vec::new() };
             return self.close_link(link, Some(node_message::Message::Refused(refused)));
         };
-        match outcome(&self.nodes[node].state, host, reply) {
+        match interpret_hello_reply(&self.nodes[node].state, host, reply) {
             Err(refusal) => self.close_link(link, refusal.into_message().ok()),
             Ok((host_epoch, acknowledged)) => {
-                if let Some(present) = self.nodes[node].agents.get(&host) {
-                    if present.connection > connection {
+                if let Some(existing) = self.nodes[node].agents.get(&host) {
+                    if existing.connection > connection {
                         return self.close_link(link, None);
                     }
-                    let old = present.link;
+                    let old = existing.link;
                     self.close_link(old, Some(go_away("replaced")));
                 }
                 let subject = &mut self.nodes[node];
                 subject.agents.insert(host, AgentLink { link, host_epoch, connection });
-                let arrival = NewConnection {
+                let new_connection = NewConnection {
                     host,
                     serial: link as u64,
                     host_epoch,
                     known_starts: known,
                     acknowledged,
                 };
-                let messages = subject.sent_state.welcome(&subject.state, subject.applied, arrival, PERIODS);
+                let messages = subject.sent_state.register_connection(
+                    &subject.state,
+                    subject.applied,
+                    new_connection,
+                    PERIODS,
+                );
                 for message in messages {
                     self.send_to_agent(link, LinkMessage::Down(message));
                 }
-                // It may have been removed since its hello was committed.
+                // The host may have been removed since its hello was committed.
                 self.cut_removed(node);
             }
         }
@@ -204,8 +210,14 @@ impl World {
     /// Proposes the current batch of reports as one log entry.
     pub(super) fn propose_reporting(&mut self, node: usize) {
         let at = self.wall_of_node(node);
-        let entry = |one: &Reports| {
-            report_entry(one.host, one.host_epoch, one.connection, one.observations.clone(), at)
+        let entry = |report: &Reports| {
+            build_report_entry(
+                report.host,
+                report.host_epoch,
+                report.connection,
+                report.observations.clone(),
+                at,
+            )
         };
         let entries: Vec<Entry> = self.nodes[node].reporting.iter().map(entry).collect();
         if entries.is_empty() {
@@ -226,20 +238,20 @@ impl World {
             Err(_) => Vec::new(),
         };
         let reported = std::mem::take(&mut self.nodes[node].reporting);
-        for (at, one) in reported.into_iter().enumerate() {
-            match replies.get(at).and_then(acknowledgement) {
-                Some(message) => self.send_to_agent(one.link, LinkMessage::Down(message)),
-                None => self.cut(node, one.host, one.link, go_away("unreported")),
+        for (index, report) in reported.into_iter().enumerate() {
+            match replies.get(index).and_then(build_acknowledgement) {
+                Some(message) => self.send_to_agent(report.link, LinkMessage::Down(message)),
+                None => self.cut(node, report.host, report.link, go_away("unreported")),
             }
         }
         self.propose_reports(node);
     }
 
-    fn cut(&mut self, node: usize, host: HostId, link: usize, last: node_message::Message) {
-        self.close_link(link, Some(last));
+    fn cut(&mut self, node: usize, host: HostId, link: usize, last_message: node_message::Message) {
+        self.close_link(link, Some(last_message));
         if self.is_linked(node, host, link) {
             self.nodes[node].agents.remove(&host);
-            self.nodes[node].sent_state.leave(host, link as u64);
+            self.nodes[node].sent_state.remove_if_current(host, link as u64);
         }
     }
 
@@ -248,7 +260,7 @@ impl World {
         let agent = self.nodes[node].agents.iter().find(|(_, agent)| agent.link == link);
         if let Some(host) = agent.map(|(host, _)| *host) {
             self.nodes[node].agents.remove(&host);
-            self.nodes[node].sent_state.leave(host, link as u64);
+            self.nodes[node].sent_state.remove_if_current(host, link as u64);
         }
     }
 
@@ -277,11 +289,11 @@ impl World {
     }
 
     pub(super) fn dispatch(&mut self, node: usize, touched: &ChangedRunners) {
-        if touched.jumped || self.nodes[node].stale || !self.is_fresh(node) {
+        if touched.is_incomplete || self.nodes[node].stale || !self.is_fresh(node) {
             return self.push_everything(node);
         }
         let subject = &mut self.nodes[node];
-        for (host, frames) in subject.sent_state.delta(&subject.state, touched) {
+        for (host, frames) in subject.sent_state.delta_frames(&subject.state, touched) {
             self.push(node, host, frames);
         }
     }
@@ -293,10 +305,10 @@ impl World {
 
     fn push_full_sets(&mut self, node: usize) {
         let stale = !self.is_fresh(node);
-        let set = if std::mem::replace(&mut self.nodes[node].stale, stale) {
-            SentState::full
+        let build_frames = if std::mem::replace(&mut self.nodes[node].stale, stale) {
+            SentState::full_set_frames
         } else {
-            SentState::periodic
+            SentState::periodic_frames
         };
         if self.nodes[node].stale {
             return;
@@ -304,7 +316,7 @@ impl World {
         let hosts: Vec<HostId> = self.nodes[node].sent_state.hosts().collect();
         for host in hosts {
             let subject = &mut self.nodes[node];
-            let frames = set(&mut subject.sent_state, &subject.state, subject.applied, host);
+            let frames = build_frames(&mut subject.sent_state, &subject.state, subject.applied, host);
             self.push(node, host, frames);
         }
     }
@@ -322,9 +334,9 @@ impl World {
         self.ask_clocks(node);
         self.at_node(node, PULSE, SimEvent::NodePulse);
         let leader = self.log.leader.filter(|leader| self.log.began && self.can_serve(*leader));
-        let current = self.nodes[node].applied >= self.log.committed();
-        let joined = |leader| self.network.is_connected(Endpoint::Node(node), Endpoint::Node(leader));
-        if leader.is_some_and(joined) && current {
+        let caught_up = self.nodes[node].applied >= self.log.committed();
+        let reachable = |leader| self.network.is_connected(Endpoint::Node(node), Endpoint::Node(leader));
+        if leader.is_some_and(reachable) && caught_up {
             self.nodes[node].fresh_at = self.now;
             self.nodes[node].sent_away = false;
         }

@@ -99,12 +99,12 @@ fn spend(mutant: Mutant, from: u64) -> Option<Caught> {
 
 /// The first seed from `from` on that detects the bug within the time limit.
 fn hunt(mutant: Mutant, from: u64) -> Option<Caught> {
-    let (next, over, began) = (AtomicU64::new(from), AtomicBool::new(false), Instant::now());
+    let (next, done, began) = (AtomicU64::new(from), AtomicBool::new(false), Instant::now());
     let caught: Mutex<Option<Caught>> = Mutex::new(None);
     std::thread::scope(|scope| {
         for _ in 0..cores() {
             scope.spawn(|| {
-                while !over.load(Ordering::Relaxed) && began.elapsed() < TIMEOUT {
+                while !done.load(Ordering::Relaxed) && began.elapsed() < TIMEOUT {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let case = Case { mutant: Some(mutant), ..Case::new(seed, MINUTES_DEFAULT) };
                     let Some(broken) = play_safely(&case, false).broken else { continue };
@@ -112,7 +112,7 @@ fn hunt(mutant: Mutant, from: u64) -> Option<Caught> {
                     if play_safely(&Case::new(seed, MINUTES_DEFAULT), false).broken.is_some() {
                         continue;
                     }
-                    over.store(true, Ordering::Relaxed);
+                    done.store(true, Ordering::Relaxed);
                     // Every lower seed has already started and runs to its end, so the result is
                     // deterministic.
                     let Ok(mut caught) = caught.lock() else { return };
@@ -135,14 +135,14 @@ mod tests {
     const SOON: u64 = 40;
 
     #[test]
-    fn mistakes_about_time_are_noticed_soon() {
+    fn clock_bugs_are_detected_within_a_few_seeds() {
         for mutant in [Mutant::ReportBringsItsTime, Mutant::ResetHasATime, Mutant::RefusedForGood] {
-            let noticed = (1..SOON).find_map(|seed| {
+            let detected = (1..SOON).find_map(|seed| {
                 let case = Case { only: vec![AllClocks], mutant: Some(mutant), ..Case::new(seed, 6) };
                 play_safely(&case, false).broken.map(|broken| (seed, broken.rule))
             });
-            println!("{}: {noticed:?}", mutant.id());
-            assert!(noticed.is_some(), "nobody notices {}", mutant.id());
+            println!("{}: {detected:?}", mutant.id());
+            assert!(detected.is_some(), "no seed detects {}", mutant.id());
         }
     }
 }

@@ -15,7 +15,7 @@ use super::liveness::{LEADER_WITHIN, WIDENED_MAX};
 use super::random::Random;
 use super::world::World;
 
-/// Allowance beyond the stated time, for the leader's checks, a commit and a plan.
+/// Extra time beyond 1.01 holds, for the leader's checks, a commit and a placement.
 const TIMEOUT: Ns = 8 * SECOND;
 
 /// The way in which the host stays broken.
@@ -39,12 +39,12 @@ impl World {
             let known = host.state != HostState::Removed && !host.unlisted;
             known && host.lease.bound == LeaseBound::Bounded && host.fence.is_strong()
         };
-        let able = self.machines.iter().enumerate().filter(|(_, machine)| {
+        let candidates = self.machines.iter().enumerate().filter(|(_, machine)| {
             !machine.retired && !machine.cloned && state.host(machine.host).is_some_and(replaceable)
         });
-        let able: Vec<usize> = able.map(|(number, _)| number).collect();
-        let Some(machine) = random.pick(&able).copied() else { return };
-        if able.len() < 2 || !state.is_at(VERSION_6) {
+        let candidates: Vec<usize> = candidates.map(|(number, _)| number).collect();
+        let Some(machine) = random.pick(&candidates).copied() else { return };
+        if candidates.len() < 2 || !state.is_version_at_least(VERSION_6) {
             return;
         }
         self.machines[machine].power.ill = Some(ill);
@@ -54,12 +54,12 @@ impl World {
         }
     }
 
-    /// Finds work that was lost with a machine and not restarted in time.
+    /// Finds runners that were lost in a machine failure and not restarted in time.
     pub(super) fn find_stranded(&self, found: &mut BTreeMap<String, String>) {
-        if !self.log.mirror.is_at(VERSION_6) {
+        if !self.log.mirror.is_version_at_least(VERSION_6) {
             return;
         }
-        for runner in self.log.mirror.runners().filter(|runner| runner.occupies().is_some()) {
+        for runner in self.log.mirror.runners().filter(|runner| runner.occupied_host().is_some()) {
             if let Some(since) = self.stranded_since(runner) {
                 let seconds = (self.now - since) / SECOND;
                 let what = format!(
@@ -74,15 +74,16 @@ impl World {
     fn stranded_since(&self, runner: &RunnerRecord) -> Option<Ns> {
         let since = self.taken.since(runner.id, runner.epoch)?;
         let host = self.log.mirror.host(runner.host?)?;
-        let continues = runner.restart_wanted || (runner.is_live() && runner.want == Want::Run);
+        let should_run = runner.restart_wanted || (runner.is_live() && runner.want == Want::Run);
         // A runner that may run forever is never replaced (rules P11, P13).
-        let ends = runner.on_disconnect == OnDisconnect::Stop && host.lease.bound == LeaseBound::Bounded;
+        let replaceable =
+            runner.on_disconnect == OnDisconnect::Stop && host.lease.bound == LeaseBound::Bounded;
         let hold = runner.hold_ms.max(host.lease.ttl_ms) * MS + WIDENED_MAX;
         let due = since.max(self.plan.heals_at + LEADER_WITHIN) + hold / 100 * 101 + TIMEOUT;
-        // On a machine that stays off, only a person can know the fate of processes that no signal could end.
-        let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
-        let ends = ends && !(named && self.is_off(host.id));
-        (continues && ends && !host.unlisted && self.now > due).then_some(since)
+        // On a machine that stays off, only an operator can confirm that unkillable processes are gone.
+        let has_leftovers = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
+        let replaceable = replaceable && !(has_leftovers && self.is_off(host.id));
+        (should_run && replaceable && !host.unlisted && self.now > due).then_some(since)
     }
 
     /// Finds runners that wait although a suitable host has a free slot. This judges as a user would, without
@@ -93,7 +94,7 @@ impl World {
         found: &mut BTreeMap<String, String>,
     ) {
         let state = &self.log.mirror;
-        if state.unlisted_hosts().len() > 0 {
+        if state.hosts_without_runner_list().len() > 0 {
             return;
         }
         let now = state.now().max(Millis(self.wall(0)));
@@ -105,22 +106,23 @@ impl World {
         let waits = |runner: &&RunnerRecord| {
             // Before cluster version 6, a host name meant the host that had it at launch time, even if that
             // host is gone.
-            let may = runner.spec.host.is_empty() || state.is_at(VERSION_6);
-            may && runner.state == RunnerState::Pending
+            let checkable = runner.spec.host.is_empty() || state.is_version_at_least(VERSION_6);
+            checkable
+                && runner.state == RunnerState::Pending
                 && runner.admitted
                 && runner.backoff_until(now).is_none()
         };
         for runner in state.runners().filter(waits) {
-            let asked_for = |host: &&&HostRecord| {
-                let called = self
+            let suitable = |host: &&&HostRecord| {
+                let name_matches = self
                     .machines
                     .iter()
                     .any(|machine| machine.host == host.id && machine.name == runner.spec.host);
                 // A runner that a host listed and the cluster did not know is pinned to that host.
-                let own = runner.pinned.is_none_or(|pinned| pinned == host.id);
-                (runner.spec.host.is_empty() && own) || called
+                let pin_allows = runner.pinned.is_none_or(|pinned| pinned == host.id);
+                (runner.spec.host.is_empty() && pin_allows) || name_matches
             };
-            if let Some(host) = free.iter().find(asked_for) {
+            if let Some(host) = free.iter().find(suitable) {
                 let what = format!("runner {} waits, and {} has room for it", runner.id, host.name);
                 found.insert(format!("waits {}", runner.id), what);
             }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use stratavore_model::command::{Assign, Placement};
 use stratavore_model::{Actor, Command, Entry, HostId, Millis, Reply};
 use stratavore_node::sans_io::{
-    Leases, Moment, QueuePlan, RenewalDecision, RenewalReply, StateClock, decide_renewal, plan_queue,
+    ClusterClock, Leases, Moment, QueuePlan, RenewalDecision, RenewalReply, decide_renewal, plan_queue,
 };
 use stratavore_proto::v1;
 
@@ -60,11 +60,11 @@ pub(super) struct Lead {
     pub(super) term: u64,
     /// When the term began, by the node's own clock.
     origin: Ns,
-    /// None before the term's own first commit.
+    /// `None` until the first entry of this term is committed.
     leases: Option<Leases>,
     /// Used only by a mutant leader: timers that receive no renewals.
     pub(super) unrenewed: Option<Leases>,
-    state_clock: StateClock,
+    state_clock: ClusterClock,
     asking: bool,
     busy: bool,
     pub(super) requests: Vec<Request>,
@@ -72,16 +72,16 @@ pub(super) struct Lead {
     tasks: VecDeque<LeaderTask>,
     tick_due: bool,
     assigning: bool,
-    /// Speculative placements that were proposed with a launch are in flight.
+    /// Whether speculative placements, proposed together with a launch, are in flight.
     pub(super) guessing: bool,
     placed_at: Ns,
     pub(super) trims: Trims,
 }
 
 impl Lead {
-    /// What the node's clock shows, counted from the beginning of the term.
-    pub(super) fn moment(&self, shown: Ns) -> Moment {
-        moment(shown, self.origin)
+    /// Converts a reading of the node's clock to the time since the term began.
+    pub(super) fn moment(&self, clock_time: Ns) -> Moment {
+        moment(clock_time, self.origin)
     }
 }
 
@@ -93,7 +93,7 @@ impl World {
             origin,
             leases: None,
             unrenewed: None,
-            state_clock: StateClock::default(),
+            state_clock: ClusterClock::default(),
             asking: false,
             busy: false,
             requests: Vec::new(),
@@ -133,22 +133,22 @@ impl World {
         self.propose(node, Entry { actor: Actor::System, request_id: None, at, term, command }, done);
     }
 
-    pub(super) fn round_done(&mut self, node: usize, term: u64, ask: Ask, holds: bool) {
+    pub(super) fn round_done(&mut self, node: usize, term: u64, ask: Ask, still_leads: bool) {
         let now = self.nodes[node].clock.at(self.now);
         let Some(origin) = self.nodes[node].lead.as_ref().filter(|l| l.term == term).map(|l| l.origin) else {
             return;
         };
         let began = moment(now, origin);
-        let clocks = (ask == Ask::Begin && holds).then(|| self.lease_clocks(node, began));
+        let clocks = (ask == Ask::Begin && still_leads).then(|| self.lease_clocks(node, began));
         let unrenewed = self.is(Mutant::EitherClock).then(|| Leases::new(began));
         let Some(lead) = &mut self.nodes[node].lead else { return };
-        match (ask, holds) {
+        match (ask, still_leads) {
             (Ask::Begin, true) => (lead.leases, lead.unrenewed) = (clocks, unrenewed),
             (Ask::Begin, false) => return self.ask_round(node, term, Ask::Begin),
-            (Ask::Renewals, holds) => {
+            (Ask::Renewals, still_leads) => {
                 lead.asking = false;
                 let batch = std::mem::take(&mut lead.batch);
-                if holds {
+                if still_leads {
                     lead.tasks.extend(batch.into_iter().map(LeaderTask::Decide));
                 }
             }
@@ -195,7 +195,7 @@ impl World {
                 lead.tick_due = false;
                 let now = moment(now, lead.origin);
                 let mut due = leases.on_tick(now, &subject.state);
-                due.iter().filter(|_| forgets_fences).for_each(|due| leases.on_proposed(due, true));
+                due.iter().filter(|_| forgets_fences).for_each(|due| leases.on_proposal_outcome(due, true));
                 due.extend(lead.tick_unrenewed(now, &subject.state));
                 lead.tasks.extend(due.into_iter().map(LeaderTask::Propose));
             } else if !lead.requests.is_empty() {
@@ -217,15 +217,15 @@ impl World {
                 let Some(leases) = &mut lead.leases else { return };
                 let received = moment(received, lead.origin);
                 let idle = self.plan.idle_renewals_per_second();
-                let RenewalDecision { reachable, answer: payload, follow_up: due } =
+                let RenewalDecision { mark_reachable, answer, follow_up } =
                     decide_renewal(leases, &subject.state, subject.applied, host, renewal, received, idle);
-                if let Some(command) = due {
+                if let Some(command) = follow_up {
                     lead.tasks.push_front(LeaderTask::Propose(command));
                 }
-                if let Some(payload) = payload {
+                if let Some(payload) = answer {
                     lead.tasks.push_front(LeaderTask::Answer(reply, payload));
                 }
-                if let Some(command) = reachable {
+                if let Some(command) = mark_reachable {
                     lead.tasks.push_front(LeaderTask::Propose(command));
                 }
             }
@@ -246,7 +246,7 @@ impl World {
         };
         lead.busy = false;
         if let Some(leases) = &mut lead.leases {
-            leases.on_proposed(&entry.command, outcome.is_ok());
+            leases.on_proposal_outcome(&entry.command, outcome.is_ok());
         }
         self.lead_turn(node);
     }
@@ -285,8 +285,8 @@ impl World {
         let subject = &mut self.nodes[node];
         let Some(lead) = subject.lead.as_mut().filter(|lead| !lead.assigning) else { return };
         lead.placed_at = self.now;
-        let looked = plan_queue(&mut lead.state_clock, &subject.state, wall, moment(now, lead.origin));
-        let Some(QueuePlan { plan, due: _, at }) = looked else { return };
+        let planned = plan_queue(&mut lead.state_clock, &subject.state, wall, moment(now, lead.origin));
+        let Some(QueuePlan { plan, replan_after: _, cluster_time: at }) = planned else { return };
         let Some(entry) = plan.entries().next() else { return };
         lead.assigning = true;
         let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use stratavore_agent::epoch::{Epoch, RunnerKey};
-use stratavore_agent::supervisor::{RunnerEvent, blank_report, on_disk, on_runner};
+use stratavore_agent::supervisor::{RunnerEvent, blank_report, on_disk_status, on_runner};
 use stratavore_proto::v1;
 
 use super::clock::{MS, Ns, SECOND};
@@ -37,13 +37,13 @@ impl World {
         let Some(agent) = &mut subject.agent else { return };
         if agent.disk_full != full {
             agent.disk_full = full;
-            return self.core(machine, |core, out| on_disk(core, full, out));
+            return self.core(machine, |core, out| on_disk_status(core, full, out));
         }
         // Now and then, deletes the directory of a runner whose end the cluster has acknowledged.
         let oldest = subject.disk.dirs.iter().find(|(_, dir)| dir.acknowledged && forget);
         if let Some(key) = oldest.map(|(key, _)| key.clone()) {
             subject.disk.dirs.remove(&key);
-            agent.core.forget_settled(&key);
+            agent.core.forget_ended_runner(&key);
             subject.disk.forgotten.insert(key);
         }
     }
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    /// Writes the pending operations in order; the index that may be recorded depends on which starts still lack a directory.
+    /// Writes the pending operations in order. `seen` does not advance past a start that still lacks a directory.
     pub(super) fn batch(&mut self, machine: usize) {
         let (now, wall) = (self.now, self.wall(self.machines[machine].ahead_ms));
         let subject = &mut self.machines[machine];
@@ -69,7 +69,7 @@ impl World {
         agent.batch_due = false;
         let full = subject.disk.full > 0;
         let disk = &mut subject.disk;
-        let (mut intended, mut events, mut again) = (Vec::new(), Vec::new(), VecDeque::new());
+        let (mut intended, mut events, mut retries) = (Vec::new(), Vec::new(), VecDeque::new());
         let (mut seen, mut connection) = (disk.seen, None);
         for op in std::mem::take(&mut agent.ops) {
             match op {
@@ -82,20 +82,20 @@ impl World {
                             events.push((key, RunnerEvent::IntentFailed { cause }));
                         } else {
                             disk.dirs.entry(key.clone()).or_insert_with(|| Dir::blank(now));
-                            agent.missing_intents.resolve(&key);
+                            agent.missing_intents.clear_missing(&key);
                             intended.push(key);
                         }
                     }
                 }
                 Op::Conclude { key, state, reason } if full => {
                     agent.missing_intents.mark_missing(&key);
-                    again.push_back(Op::Conclude { key, state, reason });
+                    retries.push_back(Op::Conclude { key, state, reason });
                 }
                 Op::Conclude { key, state, reason } => {
                     let report = concluded(&key, state, reason, wall);
                     let dir = disk.dirs.entry(key.clone()).or_insert_with(|| Dir::blank(now));
                     dir.record = Some(report.clone());
-                    agent.missing_intents.resolve(&key);
+                    agent.missing_intents.clear_missing(&key);
                     events.push((key, RunnerEvent::EndedUnstarted(report)));
                 }
                 Op::Acknowledge(key) => {
@@ -104,7 +104,7 @@ impl World {
                     }
                 }
                 Op::Discard(key) => {
-                    agent.missing_intents.resolve(&key);
+                    agent.missing_intents.clear_missing(&key);
                     disk.dirs.remove(&key);
                 }
                 Op::NextConnection => {
@@ -119,8 +119,8 @@ impl World {
             let event = agent.missing_intents.on_directory_created(&key, durable);
             (key, event)
         }));
-        if !again.is_empty() {
-            agent.ops = again;
+        if !retries.is_empty() {
+            agent.ops = retries;
             agent.batch_due = true;
             self.at_agent(machine, DISK_PERIOD, SimEvent::Batch);
         }

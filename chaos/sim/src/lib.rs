@@ -1,7 +1,7 @@
-//! The simulation: runs the product's decision logic together, on one thread, in virtual time, in a hostile world.
+//! The simulation: runs the product's decision logic together, on one thread, in virtual time, with injected faults.
 //!
 //! ```text
-//!  plan (seed) -> faults, acts -> world: queue of happenings
+//!  plan (seed) -> faults, acts -> world: queue of events
 //!     clients, operator --> node: gateway | leader | placement --> consensus (oracle of the committed sequence)
 //!                               ^  links                             | mirror: every invariant at every entry
 //!                               v                                    v
@@ -79,7 +79,7 @@ use clock::Ns;
 use plan::Plan;
 use world::World;
 
-/// Virtual minutes of one seed until everything heals.
+/// The default number of virtual minutes that a seed runs before all faults end.
 pub const MINUTES_DEFAULT: u64 = 10;
 
 /// The longest run of one seed, a virtual day.
@@ -92,7 +92,7 @@ pub struct Case {
     pub minutes: u64,
     /// Only these kinds of faults; empty = any.
     pub only: Vec<FaultKind>,
-    /// Faults and acts of the plan that are left out, by their number: faults first.
+    /// The numbers of the faults and acts to leave out of the plan. Faults are numbered first, then acts.
     pub without: BTreeSet<usize>,
     /// A deliberate bug to inject. A build without the feature `mutants` ignores it.
     pub mutant: Option<Mutant>,
@@ -123,7 +123,7 @@ impl Case {
         begins.filter(|(_, begins)| *begins > at).map(|(number, _)| number).collect()
     }
 
-    /// How many faults and acts its plan has, with those that are left out.
+    /// How many faults and acts its plan has, including those that are left out.
     fn length(&self) -> usize {
         let plan = Plan::new(self.seed, self.minutes, &self.only);
         plan.faults.len() + plan.acts.len()
@@ -136,11 +136,11 @@ pub struct Outcome {
     pub broken: Option<Broken>,
     /// Digest of everything that happened: the same case always gives the same digest.
     pub digest: u64,
-    /// Virtual time played, in ns.
+    /// Simulated time, in ns.
     pub played_ns: u64,
     pub events: u64,
     pub entries: u64,
-    /// Commands executed.
+    /// How many times a runner's command was executed, in total.
     pub starts: u64,
     /// How often each kind of fault happened.
     pub faults: BTreeMap<&'static str, u64>,

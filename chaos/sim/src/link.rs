@@ -11,7 +11,7 @@ use super::clock::{MS, Ns, SECOND};
 use super::network::Endpoint;
 use super::world::{SimEvent, World};
 
-/// A connection over which nothing comes for so long is dead.
+/// A connection that delivers nothing for this long is closed.
 const IDLE_TIMEOUT: Ns = 45 * SECOND;
 
 /// Delay before a held message is retried.
@@ -38,6 +38,7 @@ impl LinkMessage {
 /// One direction of a connection, with the messages that a partition holds back.
 #[derive(Debug, Default)]
 struct Way {
+    /// The arrival time of the latest message. Later messages arrive after it, which keeps them in order.
     last: Ns,
     held: VecDeque<LinkMessage>,
     held_since: Ns,
@@ -100,7 +101,7 @@ impl World {
         }
     }
 
-    /// Whether a message that has come this far is delivered; otherwise it is held, with every message after it.
+    /// Returns the message if it can be delivered now. During a partition it is held back, as is every message after it.
     pub(super) fn arrives(
         &mut self,
         number: usize,
@@ -179,7 +180,7 @@ impl World {
         self.links.remove(&number);
     }
 
-    /// The node has died: its agents notice that nothing comes any more.
+    /// Removes the connections of a crashed node; each agent notices some time later.
     pub(super) fn node_links_die(&mut self, node: usize) {
         let numbers: Vec<usize> =
             self.links.iter().filter(|(_, link)| link.node == node).map(|(number, _)| *number).collect();
@@ -194,7 +195,7 @@ impl World {
         }
     }
 
-    /// The agent has died.
+    /// Closes the connections of an agent whose process has ended.
     pub(super) fn agent_links_die(&mut self, machine: usize) {
         let numbers: Vec<usize> =
             self.links.iter().filter(|(_, l)| l.machine == machine).map(|(number, _)| *number).collect();

@@ -1,6 +1,6 @@
 //! Checks that the cluster recovers when all faults have ended (rule I16 in docs/protocol.md). It has a
-//! leader within 5 s and ready hosts within 25 s (an agent that has failed for long pauses for up to 8 s
-//! before it dials again). Once every wait that the protocol requires is over, exactly the wanted runners are
+//! leader within 5 s and ready hosts within 25 s (after many failed attempts, an agent waits up to 8 s
+//! before it reconnects). Once every wait that the protocol requires is over, exactly the wanted runners are
 //! running. A hold is how long a restartable runner may live without contact with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use stratavore_model::{
     HostId, HostRecord, HostState, Millis, OnDisconnect, RunnerRecord, RunnerState, VERSION_6, Want,
 };
-use stratavore_node::sans_io::{FORGOTTEN_HOSTS_WAIT, StateClock, plan_queue};
+use stratavore_node::sans_io::{ClusterClock, FORGOTTEN_HOSTS_WAIT, plan_queue};
 
 use super::clock::{MS, Ns, SECOND};
 use super::world::World;
@@ -42,7 +42,7 @@ impl World {
             return self.broken("I16", "nobody leads 5 s after everything is healed".into());
         }
         self.undo_operator_changes();
-        // Everything waits for hosts that have to find their way to a restored cluster.
+        // Everything waits for hosts that still have to switch to a restored cluster.
         let healed = healed + if self.any_follows_old_incarnation() { FOLLOWED_WITHIN } else { 0 };
         self.play(healed + HOSTS_WITHIN);
         let late = self
@@ -88,8 +88,8 @@ impl World {
 
     /// Whether a host still follows the cluster as it was before a restore (rule P1).
     fn any_follows_old_incarnation(&self) -> bool {
-        let lost = 1..self.log.mirror.incarnation();
-        self.machines.iter().any(|machine| !machine.retired && lost.contains(&machine.disk.followed))
+        let earlier = 1..self.log.mirror.incarnation();
+        self.machines.iter().any(|machine| !machine.retired && earlier.contains(&machine.disk.followed))
     }
 
     /// Whether the host was cloned. Its original is admitted again only after the clone has gone silent (rule
@@ -100,12 +100,12 @@ impl World {
 
     /// Reboots the machines that have leftover processes which no signal can kill.
     fn end_leftovers(&mut self) {
-        if !self.log.mirror.is_at(VERSION_6) {
+        if !self.log.mirror.is_version_at_least(VERSION_6) {
             return;
         }
-        let left =
+        let has_leftovers =
             |runner: &&RunnerRecord| runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
-        let hosts = self.log.mirror.runners().filter(|runner| !runner.settled).filter(left);
+        let hosts = self.log.mirror.runners().filter(|runner| !runner.settled).filter(has_leftovers);
         let hosts: BTreeSet<HostId> = hosts.filter_map(|runner| runner.host).collect();
         for machine in 0..self.machines.len() {
             if hosts.contains(&self.machines[machine].host) && self.machines[machine].power.ill.is_none() {
@@ -132,9 +132,9 @@ impl World {
     /// a machine that boots twice within seconds is mistaken for its own clone.
     fn unready_hosts(&self) -> Vec<&HostRecord> {
         let working = self.working_hosts();
-        let since_v6 = self.log.mirror.is_at(VERSION_6);
-        let heard = |host: &&HostRecord| working.contains(&host.id) && (since_v6 || !host.cloned);
-        self.log.mirror.hosts().filter(heard).filter(|host| host.state != HostState::Ready).collect()
+        let since_v6 = self.log.mirror.is_version_at_least(VERSION_6);
+        let expected = |host: &&HostRecord| working.contains(&host.id) && (since_v6 || !host.cloned);
+        self.log.mirror.hosts().filter(expected).filter(|host| host.state != HostState::Ready).collect()
     }
 
     /// Differences between the desired and the actual state, each under a name.
@@ -171,9 +171,10 @@ impl World {
             return None;
         }
         if !runner.is_live() {
-            let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
+            let has_leftovers = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
             // A reboot ended the leftover processes.
-            let unproven = !runner.settled && (!named || self.log.mirror.is_at(VERSION_6));
+            let unproven =
+                !runner.settled && (!has_leftovers || self.log.mirror.is_version_at_least(VERSION_6));
             return unproven.then(|| format!("nobody has shown it dead: {}", runner.reason));
         }
         if let Some(lost) = runner.lost {
@@ -198,7 +199,7 @@ impl World {
         }
     }
 
-    /// Every registered node is a member, and the number of voters is odd (rule P21).
+    /// Checks that every registered node is a member, and that the number of voters is odd (rule P21).
     fn find_members(&self, found: &mut BTreeMap<String, String>) {
         let state = &self.log.mirror;
         let registered = state.nodes().filter(|node| !node.removed).count();
@@ -209,15 +210,16 @@ impl World {
         }
     }
 
-    /// Processes that the cluster does not want, on machines that it talks to.
+    /// Finds processes on working hosts that should not be running according to the cluster's state.
     fn find_orphans(&self, found: &mut BTreeMap<String, String>) {
         let working = self.working_hosts();
         for machine in self.machines.iter().filter(|machine| working.contains(&machine.host)) {
             for key in machine.shims.keys().filter(|key| machine.runs(key, self.now)) {
-                let record = key.runner().parse().ok().and_then(|id| self.log.mirror.runner(id));
+                let record = key.runner_id().parse().ok().and_then(|id| self.log.mirror.runner(id));
                 let wanted = record.is_some_and(|record| {
                     let epoch = record.epoch.map(|epoch| (epoch.incarnation, epoch.index));
-                    record.occupies().is_some() && epoch == Some((key.epoch().incarnation, key.epoch().index))
+                    record.occupied_host().is_some()
+                        && epoch == Some((key.epoch().incarnation, key.epoch().index))
                 });
                 if !wanted {
                     let what = format!("{key} runs on {}, and nobody wants it", machine.name);
@@ -227,12 +229,12 @@ impl World {
         }
     }
 
-    /// Runners that wait although there is room.
+    /// Finds runners that are still queued although the planner could place them.
     fn find_placeable(&self, found: &mut BTreeMap<String, String>) {
         let wall = Millis(self.wall(0));
-        let mut clock = StateClock::default();
-        let looked = plan_queue(&mut clock, &self.log.mirror, wall, FORGOTTEN_HOSTS_WAIT);
-        for (runner, _) in looked.into_iter().flat_map(|looked| looked.plan.assign) {
+        let mut clock = ClusterClock::default();
+        let planned = plan_queue(&mut clock, &self.log.mirror, wall, FORGOTTEN_HOSTS_WAIT);
+        for (runner, _) in planned.into_iter().flat_map(|planned| planned.plan.assign) {
             found.insert(format!("placeable {runner}"), format!("runner {runner} waits beside free room"));
         }
     }

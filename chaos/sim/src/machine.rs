@@ -24,12 +24,12 @@ const UNSYNCED: Ns = 5 * SECOND;
 #[derive(Debug, Clone)]
 pub(super) struct Dir {
     made_at: Ns,
-    /// In which boot a shim wrote its identity, and when its command started by the wall clock.
+    /// Written by the shim: the boot id, and the wall-clock time at which the command started.
     pub(super) identity: Option<(String, i64)>,
-    /// What the shim, or whoever found it dead, recorded as its end.
+    /// How the runner ended, as recorded by the shim or by the agent that found the shim dead.
     pub(super) record: Option<v1::Observation>,
     pub(super) acknowledged: bool,
-    /// The deadline that was written down last, in ns of that boot's clock; 0 = none.
+    /// The last deadline written to disk, in ns on that boot's clock; 0 = none.
     pub(super) deadline_ns: u64,
 }
 
@@ -70,16 +70,16 @@ pub(super) struct Machine {
     pub(super) agent: Option<Agent>,
     pub(super) agent_life: u32,
     pub(super) agent_paused: u32,
-    /// The agent has ended for good: the cluster removed this host.
+    /// The agent has exited permanently, because the cluster removed this host.
     pub(super) retired: bool,
     /// Whether the machine is a clone or has been cloned.
     pub(super) cloned: bool,
     /// The original machine, if this is a clone that will be switched off later.
     pub(super) copy_of: Option<usize>,
-    /// Whether this is a clone that has been switched off for good.
+    /// Whether this is a clone that has been switched off permanently.
     pub(super) scrapped: bool,
     pub(super) power: Power,
-    /// After a restore, the last time at which no node could have heard from its agent.
+    /// After a restore, the last time at which its agent could not reach any serving node.
     pub(super) unheard_at: Ns,
     pub(super) disk: Disk,
     /// A backup of the disk, which a fault restores later.
@@ -151,7 +151,7 @@ impl World {
     }
 
     pub(super) fn power_on(&mut self, machine: usize, boot: u32) {
-        let shown = self.random.between(SECOND, 60 * SECOND);
+        let uptime = self.random.between(SECOND, 60 * SECOND);
         let after = self.random.between(100 * MS, 2 * SECOND);
         let now = self.now;
         let subject = &mut self.machines[machine];
@@ -160,14 +160,14 @@ impl World {
             return;
         }
         subject.powered = true;
-        subject.clock = Clock::new(shown, now, subject.plan.ppm);
+        subject.clock = Clock::new(uptime, now, subject.plan.ppm);
         let name = subject.name.clone();
         self.note(|| format!("{name} is switched on"));
         self.at_machine(machine, after, SimEvent::AgentStart);
         self.stay_up(machine);
     }
 
-    /// Power cut: no process survives, and what nobody has synced may be gone.
+    /// Power cut: no process survives, and unsynced data may be lost.
     pub(super) fn power_off(&mut self, machine: usize, lasts: Ns) {
         if !self.machines[machine].powered {
             return;
@@ -226,7 +226,7 @@ impl World {
                 let backlog = std::mem::take(&mut subject.backlog);
                 let (name, keys) = (subject.name.clone(), subject.shims.keys().cloned().collect::<Vec<_>>());
                 self.note(|| format!("{name} wakes up"));
-                // Timers of the kernel come before any process goes on.
+                // Kernel timers fire before any process resumes.
                 for key in keys {
                     self.wake_shim(machine, &key);
                 }
@@ -274,7 +274,7 @@ impl World {
         *full = if on { *full + 1 } else { full.saturating_sub(1) };
     }
 
-    /// A copy of the machine's disk, taken now, comes up beside it some time later (rule P8).
+    /// Copies the machine's disk now, and boots a second machine from the copy after `later` (rule P8).
     pub(super) fn clone_machine(&mut self, machine: usize, later: Ns) {
         let original = &mut self.machines[machine];
         if original.retired {
@@ -317,7 +317,7 @@ impl World {
     pub(super) fn running_epochs(&self, runner: RunnerId) -> Vec<(usize, RunnerKey)> {
         let mut found = Vec::new();
         for (number, machine) in self.machines.iter().enumerate() {
-            let of_runner = machine.shims.keys().filter(|key| key.runner() == runner.as_str());
+            let of_runner = machine.shims.keys().filter(|key| key.runner_id() == runner.as_str());
             let running = of_runner.filter(|key| machine.runs(key, self.now));
             found.extend(running.map(|key| (number, key.clone())));
         }

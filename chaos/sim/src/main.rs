@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use stratavore_raft::fault::{self, AlteredDigest};
+use stratavore_raft::fault::{self, DigestHandling};
 use stratavore_sim::{command, decisions, fuzz, hunt, million, spending, steady};
 
 /// The same allocator as in the node, because the benchmarks measure the node's code.
@@ -57,7 +57,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let program = Program::parse();
-    let held = match program.command {
+    let passed = match program.command {
         None => command::run(&program.play),
         Some(Command::Mutants(arguments)) => hunt::run(&arguments),
         Some(Command::Fuzz(arguments)) => fuzz::command::run(&arguments),
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
         }
         Some(Command::AlterRow { data_dir, fit_digest }) => alter_row(&data_dir, fit_digest),
     };
-    match held {
+    match passed {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -84,8 +84,8 @@ fn main() -> ExitCode {
 }
 
 fn alter_row(data_dir: &Path, fit_digest: bool) -> anyhow::Result<bool> {
-    let digest = if fit_digest { AlteredDigest::Recomputed } else { AlteredDigest::Kept };
-    let altered = fault::alter_rows(data_dir, digest)?;
+    let digest = if fit_digest { DigestHandling::Recomputed } else { DigestHandling::Kept };
+    let altered = fault::alter_project_paths(data_dir, digest)?;
     anyhow::ensure!(
         !altered.projects.is_empty(),
         "{} has no project to alter; make one first (stratavore new)",

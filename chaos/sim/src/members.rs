@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use stratavore_model::{NodeId, RowKey};
-use stratavore_node::sans_io::{MemberInfo, Members, MembershipChange};
+use stratavore_node::sans_io::{MemberInfo, MembershipChange, MembershipInputs};
 
 use super::clock::{MS, SECOND};
 use super::node::{Node, node_id};
@@ -21,7 +21,7 @@ pub(super) fn index_of(node: NodeId) -> usize {
 impl World {
     /// Nodes with a vote.
     pub(super) fn voters(&self) -> impl Iterator<Item = usize> + '_ {
-        self.log.members.iter().filter(|member| member.voter).map(|member| index_of(member.node))
+        self.log.members.iter().filter(|member| member.is_voter).map(|member| index_of(member.node))
     }
 
     /// Makes the registered nodes the members, with as many voters as allowed.
@@ -30,7 +30,7 @@ impl World {
         let voters = present.len() - usize::from(present.len().is_multiple_of(2));
         let members = (0..).zip(present);
         let member =
-            |(at, (node, raft_address)): (usize, _)| MemberInfo { node, raft_address, voter: at < voters };
+            |(at, (node, raft_address)): (usize, _)| MemberInfo { node, raft_address, is_voter: at < voters };
         self.log.members = members.map(member).collect();
         self.publish_voters();
     }
@@ -48,52 +48,54 @@ impl World {
         let subject = &self.nodes[leader];
         let registered = subject.state.nodes().filter(|node| !node.removed);
         let lags = |node: &NodeId| {
-            let there = self.nodes.get(index_of(*node));
-            there.is_none_or(|there| !there.up || there.applied + CAUGHT_UP_LAG < self.log.committed())
+            let learner = self.nodes.get(index_of(*node));
+            learner
+                .is_none_or(|learner| !learner.up || learner.applied + CAUGHT_UP_LAG < self.log.committed())
         };
-        let learners = self.log.members.iter().filter(|member| !member.voter).map(|member| member.node);
-        let seen = Members {
+        let learners = self.log.members.iter().filter(|member| !member.is_voter).map(|member| member.node);
+        let inputs = MembershipInputs {
             me: node_id(leader),
             members: self.log.members.clone(),
-            joint: false,
+            is_joint: false,
             registered: registered.map(|node| (node.id, node.addresses.raft.clone())).collect(),
             caught_up: learners.filter(|node| !lags(node)).collect(),
         };
-        if let Some(step) = seen.next() {
+        if let Some(step) = inputs.next_change() {
             self.change_members(leader, step);
         }
     }
 
     fn change_members(&mut self, leader: usize, step: MembershipChange) {
         match step {
-            MembershipChange::Learner { node, address } => {
-                self.log.members.push(MemberInfo { node, raft_address: address, voter: false });
+            MembershipChange::AddLearner { node, address } => {
+                self.log.members.push(MemberInfo { node, raft_address: address, is_voter: false });
             }
-            MembershipChange::Address { node, address } => {
+            MembershipChange::SetAddress { node, address } => {
                 let moved = self.log.members.iter_mut().filter(|member| member.node == node);
                 moved.for_each(|member| member.raft_address.clone_from(&address));
             }
-            MembershipChange::Voters(voters) if self.hears_most(leader, &voters) => {
+            MembershipChange::SetVoters(voters) if self.hears_most(leader, &voters) => {
                 self.note(|| format!("the nodes {voters:?} vote"));
                 for member in &mut self.log.members {
-                    member.voter = voters.contains(&member.node);
+                    member.is_voter = voters.contains(&member.node);
                 }
                 self.publish_voters();
             }
-            MembershipChange::Voters(_) => {}
-            MembershipChange::Drop(node) => {
+            MembershipChange::SetVoters(_) => {}
+            MembershipChange::RemoveLearner(node) => {
                 self.log.members.retain(|member| member.node != node);
                 self.retire_node(index_of(node));
             }
-            MembershipChange::HandOver => {
-                let able = self.voters().find(|other| *other != leader && self.can_serve(*other));
-                if let Some(other) = able {
+            MembershipChange::TransferLeadership => {
+                let successor = self.voters().find(|other| *other != leader && self.can_serve(*other));
+                if let Some(other) = successor {
                     self.hand_over(other);
                 }
             }
         }
     }
 
+    /// Whether `node` can reach a majority of `voters`.
     fn hears_most(&self, node: usize, voters: &BTreeSet<NodeId>) -> bool {
         let heard = voters.iter().filter(|voter| self.hears(node, index_of(**voter))).count();
         2 * heard > voters.len()
@@ -118,18 +120,18 @@ impl World {
     pub(super) fn start_joined(&mut self, changes: &stratavore_model::Changes) {
         for (key, _) in changes.row_refs() {
             let RowKey::Node(id) = key else { continue };
-            let (node, of) = (index_of(*id), self.nodes.len());
-            // After a restore a number may be given again.
-            let again = self.nodes.get(node).is_some_and(|subject| subject.retired)
+            let (node, count) = (index_of(*id), self.nodes.len());
+            // After a restore a node id may be reused.
+            let reused = self.nodes.get(node).is_some_and(|subject| subject.retired)
                 && self.log.mirror.node(*id).is_some_and(|record| !record.removed)
                 && !self.log.members.iter().any(|member| member.node == *id);
-            if node != of && !again {
+            if node != count && !reused {
                 continue;
             }
-            let mut fresh = Node::new(node, of + 1, 0);
+            let mut fresh = Node::new(node, count + 1, 0);
             fresh.max_version = stratavore_model::NEWEST_CLUSTER_VERSION;
             fresh.up = false;
-            if again {
+            if reused {
                 fresh.life = self.nodes[node].life + 1;
                 self.nodes[node] = fresh;
             } else {

@@ -21,25 +21,25 @@ pub fn run(group_per_launch: bool) {
     for at in 0..LAUNCHES {
         let mut launch = lab.launch_command(&format!("p{}", at % PROJECTS), PER_LAUNCH);
         constrain(&mut launch.spec, at, group_per_launch);
-        lab.user(Command::Launch(launch)).expect("a launch");
+        lab.apply_as_admin(Command::Launch(launch)).expect("a launch");
         forget(&mut lab);
     }
     // Long enough for the planner to check which runners need a reservation.
-    lab.pass(10 * 60_000);
+    lab.advance_clock(10 * 60_000);
     let (mut placed, mut took, mut longest) = (0, Duration::ZERO, Duration::ZERO);
     while lab.state.queue().len() > 0 {
         let started = Instant::now();
         let plan = plan_entries(&View::of(&lab.state), lab.now, ENTRIES_MAX);
         (took, longest) = (took + started.elapsed(), longest.max(started.elapsed()));
-        assert!(!plan.assign.is_empty(), "there is room for all, and {placed} are placed");
+        assert!(!plan.assign.is_empty(), "all runners fit, but planning stopped after {placed}");
         placed += plan.assign.len();
         for entry in plan.entries() {
             let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-            lab.system(Command::Assign(Assign { placements })).expect("placements");
+            lab.apply_as_system(Command::Assign(Assign { placements })).expect("placements");
             forget(&mut lab);
         }
     }
-    assert_eq!(placed, LAUNCHES * PER_LAUNCH, "apply took every placement");
+    assert_eq!(placed, LAUNCHES * PER_LAUNCH, "every runner is placed exactly once");
     let name = if group_per_launch { "scheduler_thousand_groups" } else { "scheduler_million" };
     println!("{name} {:.3} s", took.as_secs_f64());
     println!("{name}_longest_plan {:.3} ms", longest.as_secs_f64() * 1e3);
@@ -49,14 +49,14 @@ pub fn run(group_per_launch: bool) {
 /// Hosts of three sizes in five zones and 250 racks, of four kinds; every tenth is a spot instance.
 fn farm() -> Lab {
     let mut lab = Lab::new();
-    lab.checked = false;
+    lab.checks_invariants = false;
     for at in 0..HOSTS {
         let host = format!("h{at}");
-        lab.host(&host, [64, 128, 192][at % 3]);
+        lab.add_connected_host(&host, [64, 128, 192][at % 3]);
         let labels =
             [("zone", at / 40 % 5), ("rack", at / 40), ("kind", at % 4), ("spot", usize::from(at % 10 == 0))];
         let set = labels.map(|(key, value)| (key.to_owned(), value.to_string())).into();
-        lab.user(Command::LabelHost(LabelHost { host, set, remove: Vec::new() })).expect("labels");
+        lab.apply_as_admin(Command::LabelHost(LabelHost { host, set, remove: Vec::new() })).expect("labels");
     }
     for at in 0..PROJECTS {
         lab.create_project(&format!("p{at}"), 100_000).expect("a project");
@@ -95,5 +95,5 @@ fn peak_kib() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     line.and_then(|line| line.trim_end_matches("kB").trim().parse().ok())
-        .expect("the peak of this process' memory")
+        .expect("VmHWM (peak memory use) in /proc/self/status")
 }

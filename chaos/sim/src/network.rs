@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::clock::{MS, Ns};
 use super::random::Random;
 
-/// A place that messages go from and to.
+/// A sender or receiver of messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Endpoint {
     Node(usize),
@@ -49,7 +49,7 @@ impl Network {
         self.is_open(one, other) && self.is_open(other, one)
     }
 
-    /// How long a message takes; `slow`: while a fault delays.
+    /// How long a message takes. `slow` means that a fault is currently delaying messages.
     pub(super) fn delay(&mut self, slow: bool) -> Ns {
         let usual = self.random.between(MS / 5, 3 * MS);
         if slow && self.random.chance(500) { usual + self.random.below(2000 * MS) } else { usual }

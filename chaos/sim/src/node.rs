@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use stratavore_model::{Changes, Entry, Epoch, HostId, NodeId, Reply, RowKey, RunnerId, SpkiHash, State};
-use stratavore_node::sans_io::{ChangedRunners, Clocks, Moment, SentState};
+use stratavore_node::sans_io::{ChangedRunners, Moment, SentState, VoterClocks};
 use stratavore_proto::v1;
 
 use super::clients::Question;
@@ -23,7 +23,7 @@ const LEADER_TIMEOUT: Ns = 5 * SECOND;
 /// The pause before a proposal looks for a leader again.
 const ROUTE_RETRY: Ns = 50 * MS;
 
-/// A node's clock reading when the world begins: longer than any code looks back.
+/// A node's clock reading when the world begins: large enough that subtracting a duration never underflows.
 const UP_BEFORE: Ns = 3_600 * SECOND;
 
 /// Why a leader asks its followers to confirm that it leads.
@@ -111,9 +111,9 @@ pub(super) struct Node {
     pub(super) backlog: Vec<Scheduled>,
     pub(super) clock: Clock,
     pub(super) ahead_ms: i64,
-    /// When its wall clock was last set right, or less wrong.
+    /// When its wall clock was last changed while it was off by more than the tolerated skew.
     pub(super) was_off_at: Option<Ns>,
-    pub(super) clocks: Clocks,
+    pub(super) clocks: VoterClocks,
     /// When it next asks for the others' clocks.
     pub(super) clocks_at: Ns,
     pub(super) max_version: u32,
@@ -121,8 +121,9 @@ pub(super) struct Node {
     pub(super) applied: u64,
     /// Entries up to this index are in flight.
     pub(super) offered: u64,
-    /// Who leads, as far as it knows.
+    /// The leader, as far as this node knows.
     pub(super) view: Option<usize>,
+    /// When it last heard from the leader.
     pub(super) heard_at: Ns,
     pub(super) lead: Option<Lead>,
     calls: BTreeMap<u64, Call>,
@@ -142,14 +143,15 @@ pub(super) struct Node {
     pub(super) fresh_at: Ns,
     pub(super) stale: bool,
     pub(super) resync_at: Ns,
+    /// It has told its agents to connect elsewhere, because it has no contact with a leader.
     pub(super) sent_away: bool,
 }
 
 impl Node {
-    /// Node number `node` in a cluster of `of` nodes, with a clock rate error of `ppm` parts per million.
-    pub(super) fn new(node: usize, of: usize, ppm: i64) -> Self {
-        let mut clocks = Clocks::new(node_id(node));
-        clocks.set_voters((0..of).map(node_id).collect());
+    /// Node number `node` in a cluster of `count` nodes, with a clock rate error of `ppm` parts per million.
+    pub(super) fn new(node: usize, count: usize, ppm: i64) -> Self {
+        let mut clocks = VoterClocks::new(node_id(node));
+        clocks.set_voters((0..count).map(node_id).collect());
         Self {
             up: true,
             retired: false,
@@ -185,7 +187,7 @@ impl Node {
         }
     }
 
-    /// The term that it believes to lead.
+    /// The term in which this node believes that it is the leader, if any.
     pub(super) fn leads(&self) -> Option<u64> {
         self.lead.as_ref().map(|lead| lead.term)
     }
@@ -235,7 +237,7 @@ impl World {
         }
     }
 
-    /// Proposes at this node; the outcome comes to [`World::answered`].
+    /// Proposes at this node; the outcome is passed to [`World::answered`].
     pub(super) fn propose(&mut self, node: usize, mut entry: Entry, done: Done) {
         self.stamp_entry(node, &mut entry);
         let subject = &mut self.nodes[node];
@@ -387,7 +389,7 @@ impl World {
 
     /// Reacts to newly applied entries: answers proposers, updates agents and plans placements.
     pub(super) fn on_applied(&mut self, node: usize, index: u64, changes: &Changes, jumped: bool) {
-        let mut touched = ChangedRunners { index, jumped, ..ChangedRunners::default() };
+        let mut touched = ChangedRunners { index, is_incomplete: jumped, ..ChangedRunners::default() };
         for (key, _) in changes.row_refs() {
             if let RowKey::Runner(id) = key {
                 touched.runners.insert(*id);
@@ -435,7 +437,7 @@ impl World {
         self.node_links_die(node);
     }
 
-    /// Its process starts again on its own data.
+    /// Restarts the node's process with its existing data.
     pub(super) fn start_node(&mut self, node: usize, life: u32) {
         let subject = &self.nodes[node];
         if subject.life != life || subject.up || subject.retired {
@@ -470,11 +472,11 @@ impl World {
         }
     }
 
-    /// Its clock runs at another rate from now on.
-    pub(super) fn change_rate(&mut self, node: usize, drawn: u64) {
-        let shown = self.nodes[node].clock.at(self.now);
+    /// Changes the rate of the node's clock from now on.
+    pub(super) fn change_rate(&mut self, node: usize, random: u64) {
+        let reading = self.nodes[node].clock.at(self.now);
         let max = super::plan::CLOCK_PPM_MAX;
-        let ppm = i64::try_from(drawn % 3).unwrap_or(0) * max - max;
-        self.nodes[node].clock = Clock::new(shown, self.now, ppm);
+        let ppm = i64::try_from(random % 3).unwrap_or(0) * max - max;
+        self.nodes[node].clock = Clock::new(reading, self.now, ppm);
     }
 }

@@ -13,7 +13,7 @@ use super::random::Random;
 /// The largest clock rate error that the protocol allows, in parts per million.
 pub(super) const CLOCK_PPM_MAX: i64 = 10_000;
 
-/// The share of fault kinds that happen in one seed: a few together reach deeper than all at once.
+/// The share of fault kinds that happen in one seed: a few kinds together find more bugs than all at once.
 const KINDS_PER_MILLE: u64 = 350;
 
 /// The properties of one host.
@@ -23,6 +23,7 @@ pub(super) struct HostPlan {
     /// The host cannot make a runner's processes die with the process that supervises them (rule P11 in
     /// docs/protocol.md).
     pub(super) weak: bool,
+    /// The clock's rate error, in parts per million.
     pub(super) ppm: i64,
 }
 
@@ -32,6 +33,7 @@ pub(super) struct Plan {
     pub(super) seed: u64,
     /// When the faults end and everything heals.
     pub(super) heals_at: Ns,
+    /// Each node's clock rate error, in parts per million.
     pub(super) nodes: Vec<i64>,
     pub(super) hosts: Vec<HostPlan>,
     pub(super) lease: LeaseSettings,

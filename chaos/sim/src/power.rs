@@ -16,7 +16,7 @@ const ORDERLY_MAX: Ns = 30 * SECOND;
 /// The same where no agent runs: the shims are notified directly, and nothing waits for the cluster.
 const ALONE: Ns = 8 * SECOND;
 
-/// The shortest time that a machine is up: enough for its agent to be welcomed.
+/// The shortest time that a machine is up: enough for its agent to connect to the cluster.
 const UP_MIN: Ns = 6 * SECOND;
 
 /// A reboot loop: how long the machine is up and down each time, and when the loop ends.
@@ -37,7 +37,7 @@ pub(super) struct Power {
 }
 
 impl World {
-    /// The machine boots again and again until then: a third of the hold off, a quarter on.
+    /// Starts a reboot loop that lasts until `until`: the machine is off for a third of the hold, then on for a quarter.
     pub(super) fn boot_again(&mut self, machine: usize, until: Ns) {
         let hold = self.plan.lease.hold_ms * MS;
         let looping = Loop { up: (hold / 4).max(UP_MIN), down: (hold / 3).max(SECOND), until };
@@ -48,9 +48,9 @@ impl World {
     }
 
     /// When a reboot loop that starts now ends: after about two to six boots.
-    pub(super) fn boots_until(&self, drawn: u64) -> Ns {
+    pub(super) fn boots_until(&self, random: u64) -> Ns {
         let hold = self.plan.lease.hold_ms * MS;
-        self.now + (2 + drawn % 5) * (hold * 7 / 12).max(UP_MIN + SECOND)
+        self.now + (2 + random % 5) * (hold * 7 / 12).max(UP_MIN + SECOND)
     }
 
     /// Schedules the next power cut of a machine that has just booted, if it is in a reboot loop.
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Shuts the machine down cleanly: its runners are stopped and their ends reported while the network is up.
+    /// Shuts the machine down cleanly: its runners are stopped and reported as ended while the network is up.
     pub(super) fn shut_down(&mut self, machine: usize, lasts: Ns) {
         let subject = &mut self.machines[machine];
         if !subject.powered || subject.power.going_down.is_some() {
@@ -105,9 +105,9 @@ impl World {
     }
 
     /// Ends the agent process after it has stopped all its runners.
-    pub(super) fn finished(&mut self, machine: usize, finish: HaltCause) {
+    pub(super) fn finished(&mut self, machine: usize, cause: HaltCause) {
         self.agent_dies(machine);
-        if finish == HaltCause::Removed {
+        if cause == HaltCause::Removed {
             self.machines[machine].retired = true;
             let name = self.machines[machine].name.clone();
             self.note(|| format!("the agent of {name} ends: the host was removed"));

@@ -48,7 +48,7 @@ impl<T> Queue<T> {
         self.due.push(Reverse(Due { at, number: self.number, what }));
     }
 
-    /// The next one, if it is due by `until`.
+    /// Removes and returns the next event, if it is due by `until`.
     pub(super) fn pop(&mut self, until: Ns) -> Option<(Ns, T)> {
         if self.due.peek().is_none_or(|Reverse(due)| due.at > until) {
             return None;

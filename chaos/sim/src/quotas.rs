@@ -10,14 +10,16 @@ use super::world::World;
 const LAUNCHES: u64 = 3;
 
 impl World {
-    pub(super) fn lower_quota(&mut self, whom: u64, how: u64) {
-        let (name, usual) = PROJECTS[usize::try_from(whom % 2).unwrap_or(0)];
+    pub(super) fn lower_quota(&mut self, target: u64, random: u64) {
+        let (name, usual) = PROJECTS[usize::try_from(target % 2).unwrap_or(0)];
         for number in 0..LAUNCHES {
-            if let Some(launch) = self.launch(whom, how.rotate_left(u32::try_from(7 * number).unwrap_or(0))) {
+            if let Some(launch) =
+                self.launch(target, random.rotate_left(u32::try_from(7 * number).unwrap_or(0)))
+            {
                 self.ask(launch);
             }
         }
-        let max_runners = 1 + u32::try_from(how % u64::from(usual)).unwrap_or(0);
+        let max_runners = 1 + u32::try_from(random % u64::from(usual)).unwrap_or(0);
         if let Ok(project) = name.parse() {
             self.note(|| format!("the quota of {name} falls to {max_runners}"));
             self.ask(Command::SetQuota(SetQuota { project, max_runners }));

@@ -2,7 +2,7 @@
 //! stream, so that leaving out one fault changes the rest as little as possible. Minimising a failing case
 //! depends on that.
 
-/// One stream.
+/// One stream of random numbers.
 #[derive(Debug, Clone)]
 pub(crate) struct Random {
     state: [u64; 4],
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_repeat_and_differ() {
+    fn streams_are_reproducible_and_differ_by_seed_and_name() {
         let take = |seed, name| {
             let mut random = Random::new(seed, name);
             std::array::from_fn::<u64, 4, _>(|_| random.next())

@@ -1,5 +1,5 @@
-//! Reinstalls a machine: it is removed from the cluster, wiped, and joined again under its old name. A request for that name means this
-//! machine.
+//! Reinstalls a machine: it is removed from the cluster, wiped, and joined again under its old name. A request for that name
+//! must then refer to the new host.
 
 use stratavore_model::command::{Joiner, RedeemToken, RemoveHost};
 use stratavore_model::{Command, HostState, Role};
@@ -13,11 +13,11 @@ use super::world::{SimEvent, World};
 const INSTALLING: Ns = 10 * SECOND;
 
 impl World {
-    pub(super) fn reinstall(&mut self, whom: u64) {
-        let machine = self.machine_of(whom);
+    pub(super) fn reinstall(&mut self, target: u64) {
+        let machine = self.machine_of(target);
         let subject = &self.machines[machine];
         let present = self.log.mirror.host(subject.host).is_some_and(|host| host.state != HostState::Removed);
-        if !present || subject.retired || subject.cloned || self.log.mirror.hosts_present() < 2 {
+        if !present || subject.retired || subject.cloned || self.log.mirror.present_host_count() < 2 {
             return;
         }
         let (name, host) = (subject.name.clone(), subject.host.to_string());
@@ -32,8 +32,8 @@ impl World {
     /// Tries to join the machine again, and repeats until a machine with its name exists.
     pub(super) fn join_again(&mut self, machine: usize) {
         let subject = &self.machines[machine];
-        let back = self.machines.iter().any(|other| other.name == subject.name && !other.retired);
-        if back || self.healed {
+        let rejoined = self.machines.iter().any(|other| other.name == subject.name && !other.retired);
+        if rejoined || self.healed {
             return;
         }
         let (name, slots) = (subject.name.parse().ok(), subject.plan.slots);

@@ -26,7 +26,7 @@ const TRIED_MIN: Ns = 20 * SECOND;
 /// A host must not leave if its own cluster has been able to answer it for this long.
 const SERVED: Ns = 10 * SECOND;
 
-/// A node that has not confirmed its state for longer answers no host.
+/// A node counts as serving hosts only if its state was confirmed as current within this time.
 const FRESH: Ns = 2 * SECOND;
 
 /// The second cluster: one node.
@@ -40,11 +40,11 @@ pub(super) struct Rival {
 }
 
 impl World {
-    pub(super) fn start_rival(&mut self, node: usize, drawn: u64, lasts: Ns) {
+    pub(super) fn start_rival(&mut self, node: usize, random: u64, lasts: Ns) {
         if self.rival.is_some() || self.voters().count() < 3 || !self.nodes[node].up {
             return;
         }
-        let (index, mut state) = self.backup(drawn);
+        let (index, mut state) = self.backup(random);
         let n = (self.log.mirror.incarnation() + 1).max(self.checks.incarnation + 1);
         self.checks.incarnation = n;
         let nonce = std::array::from_fn(|_| self.random.next().to_le_bytes()[0]);
@@ -88,14 +88,15 @@ impl World {
             })
     }
 
-    /// The incarnation that a host's hello names: the one that it follows, or any if no node of that one has answered for a long time.
+    /// The incarnation to put in a host's hello: the one that it follows, or 0 (meaning any) if no node of that incarnation
+    /// has answered for a long time.
     pub(super) fn follows(&self, machine: usize) -> u64 {
         let subject = &self.machines[machine];
         let Some(agent) = &subject.agent else { return 0 };
         let silent = Duration::from_nanos(self.now.saturating_sub(agent.answered_at));
-        let round = usize::try_from(agent.failures).is_ok_and(|failures| failures >= self.nodes.len());
-        let lost = may_switch_incarnation(silent) && round;
-        if lost || self.is(Mutant::LaterIncarnationWins) { 0 } else { subject.disk.followed }
+        let tried_all = usize::try_from(agent.failures).is_ok_and(|failures| failures >= self.nodes.len());
+        let may_switch = may_switch_incarnation(silent) && tried_all;
+        if may_switch || self.is(Mutant::LaterIncarnationWins) { 0 } else { subject.disk.followed }
     }
 
     /// Handles a host that has dialled the rival, and checks that it does not leave a cluster that serves it.

@@ -26,15 +26,15 @@ pub(super) enum Stage {
     Armed,
     /// The command was executed.
     Running,
-    /// The end is recorded.
+    /// The runner has ended, and its outcome is recorded.
     Ended,
 }
 
-/// What runs under a shim.
+/// The process tree that runs under a shim.
 #[derive(Debug, Clone, Copy)]
 struct Tree {
     alive: bool,
-    /// The true time at which it ends, by itself or because of a signal.
+    /// The global simulation time at which it ends, by itself or because of a signal.
     ends_at: Option<Ns>,
     status: i32,
     ignores_term: bool,
@@ -54,6 +54,7 @@ pub(super) struct Shim {
     pub(super) unresponsive_since: Option<Ns>,
     /// Which agent process started it, as a count of the agent's restarts.
     spawner: u32,
+    /// Whether the process tree dies with the shim (rule P11).
     strong: bool,
     tree: Tree,
     wakes_at: Ns,
@@ -73,7 +74,7 @@ impl Shim {
     }
 
     pub(super) fn timer_ns(&self) -> Option<u64> {
-        self.countdown.timer_ns().filter(|_| self.alive)
+        self.countdown.kernel_timer_ns().filter(|_| self.alive)
     }
 
     /// Whether the shim answers on its socket.
@@ -90,10 +91,13 @@ impl Shim {
         self.state.record().observation.clone().unwrap_or_default()
     }
 
-    pub(super) fn held(&self) -> stratavore_agent::supervisor::ShimLease {
+    pub(super) fn held(&self) -> stratavore_agent::supervisor::DeadlineAndPolicy {
         let lease = self.countdown.lease();
-        let terms = DisconnectPolicy { keep: lease.keep, hold_ms: lease.hold_ms };
-        stratavore_agent::supervisor::ShimLease { deadline: Deadline::from_wire(lease.deadline_ns), terms }
+        let policy = DisconnectPolicy { keep: lease.keep, hold_ms: lease.hold_ms };
+        stratavore_agent::supervisor::DeadlineAndPolicy {
+            deadline: Deadline::from_wire(lease.deadline_ns),
+            policy,
+        }
     }
 
     /// Sends SIGKILL to the processes that a dead shim left behind.
@@ -102,9 +106,9 @@ impl Shim {
         self.tree.alive = self.tree.alive && self.tree.stuck;
     }
 
-    /// Takes a new deadline as the socket would.
+    /// Sets a new deadline, as if it had arrived on the shim's socket.
     pub(super) fn set_lease(&mut self, to: wire::SetLease) {
-        self.countdown.set(to);
+        self.countdown.set_deadline(to);
     }
 }
 
@@ -125,7 +129,7 @@ impl World {
         let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: start.keep, hold_ms: start.hold_ms };
         let grace_ms = if start.kill_grace_ms == 0 { 3000 } else { start.kill_grace_ms };
         let boot_id = self.machines[machine].boot_id(machine);
-        let state = ShimState::starting(key.runner().to_owned(), Some(key.epoch().into()), boot_id);
+        let state = ShimState::starting(key.runner_id().to_owned(), Some(key.epoch().into()), boot_id);
         let shim = Shim {
             countdown: Countdown::new(lease, grace_ms),
             stop_sequence: StopSequence::new(grace_ms),
@@ -151,7 +155,7 @@ impl World {
     pub(super) fn armed(&mut self, machine: usize, key: &RunnerKey) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let Some(shim) = self.shim(machine, key).filter(|shim| shim.alive) else { return };
-        if shim.countdown.is_over(now_ns) {
+        if shim.countdown.is_kill_due(now_ns) {
             let cause = "the deadline of its lease passed before the command could start".to_owned();
             self.notify_agent(machine, key, RunnerEvent::StartDeferred { cause });
             self.machines[machine].shims.remove(key);
@@ -165,7 +169,7 @@ impl World {
     pub(super) fn exec(&mut self, machine: usize, key: &RunnerKey) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let wall = self.wall(self.machines[machine].ahead_ms);
-        let (boot, fence) = (self.machines[machine].boot_id(machine), self.machines[machine].plan.weak);
+        let (boot, weak) = (self.machines[machine].boot_id(machine), self.machines[machine].plan.weak);
         let tree = self.drawn_tree();
         if self.is(Mutant::LateStart) {
             self.refresh_deadline(machine, key);
@@ -175,8 +179,8 @@ impl World {
             return;
         }
         let started = i64::try_from(wall).unwrap_or(i64::MAX);
-        if shim.countdown.is_over(now_ns) {
-            shim.state.failed("lease_expired", String::new(), wall);
+        if shim.countdown.is_kill_due(now_ns) {
+            shim.state.mark_failed("lease_expired", String::new(), wall);
             shim.stage = Stage::Ended;
             shim.alive = false;
             let report = shim.report();
@@ -185,7 +189,7 @@ impl World {
         }
         shim.stage = Stage::Running;
         shim.tree = tree;
-        shim.state.running(if fence { "weak" } else { "pidns" }, started, 7);
+        shim.state.mark_running(if weak { "weak" } else { "pidns" }, started, 7);
         let (report, held) = (shim.report(), shim.held());
         let deadline_ns = shim.countdown.lease().deadline_ns;
         if let Some(dir) = self.machines[machine].disk.dirs.get_mut(key) {
@@ -201,7 +205,7 @@ impl World {
             agent.attached.insert(key.clone());
         }
         self.notify_agent(machine, key, RunnerEvent::Observed(report));
-        self.notify_agent(machine, key, RunnerEvent::LeaseReported(Some(held)));
+        self.notify_agent(machine, key, RunnerEvent::DeadlineReported(Some(held)));
         self.schedule_wake(machine, key);
     }
 
@@ -240,7 +244,7 @@ impl World {
         if !shim.tree.alive {
             return self.finish_shim(machine, key, Vec::new());
         }
-        if let Some(force) = shim.countdown.due(now_ns) {
+        if let Some(force) = shim.countdown.take_due_step(now_ns) {
             self.stop_shim(machine, key, force, LEASE_EXPIRED);
         }
         let Some(shim) = self.shim(machine, key).filter(|shim| shim.stage == Stage::Running) else { return };
@@ -251,19 +255,19 @@ impl World {
 
     pub(super) fn stop_shim(&mut self, machine: usize, key: &RunnerKey, force: bool, reason: &str) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
-        let (now, by_itself) = (self.now, reason == LEASE_EXPIRED);
+        let (now, expired) = (self.now, reason == LEASE_EXPIRED);
         let subject = &mut self.machines[machine];
-        let by_machine = by_itself || subject.power.going_down.is_some();
+        let by_machine = expired || subject.power.going_down.is_some();
         let Some(shim) = subject.shims.get_mut(key).filter(|shim| shim.stage == Stage::Running) else {
             return;
         };
-        // A runner that is already stopping keeps its first reason, so it does not count as lost to the
-        // machine.
+        // A runner that is already stopping keeps its first reason, so it does not count as stopped by the
+        // machine (lease expiry or shutdown).
         if by_machine && shim.report().state() != v1::RunnerState::Stopping {
             self.taken.note(key, now);
         }
         let step = shim.stop_sequence.stop(now_ns / MS, force);
-        shim.state.stopping(reason);
+        shim.state.mark_stopping(reason);
         let report = shim.report();
         self.notify_agent(machine, key, RunnerEvent::Observed(report));
         if let Some(step) = step {
@@ -302,12 +306,16 @@ impl World {
     fn finish_shim(&mut self, machine: usize, key: &RunnerKey, leftovers: Vec<String>) {
         let wall = self.wall(self.machines[machine].ahead_ms);
         let Some(shim) = self.shim(machine, key) else { return };
-        shim.stop_sequence.done();
+        shim.stop_sequence.mark_done();
         shim.countdown.disarm();
         shim.stage = Stage::Ended;
         let ended = ProcessExit { status: shim.tree.status, user_us: 0, system_us: 0, max_rss_bytes: 0 };
         let ended = leftovers.is_empty().then_some(ended);
-        shim.state.ended(Outcome { ended, oom_killed: false, leftovers, dropped_bytes: 0 }, 0, wall);
+        shim.state.mark_ended(
+            Outcome { process_exit: ended, oom_killed: false, leftovers, dropped_bytes: 0 },
+            0,
+            wall,
+        );
         let report = shim.report();
         if report.reason == "not_wanted" && self.is_wanted(key) {
             self.broken(
@@ -323,7 +331,7 @@ impl World {
         let state = &self.log.mirror;
         let epoch =
             stratavore_model::Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
-        let runner = key.runner().parse().ok().and_then(|id| state.runner(id));
+        let runner = key.runner_id().parse().ok().and_then(|id| state.runner(id));
         // A command from before a restore does not belong to this state.
         epoch.incarnation == state.incarnation()
             && runner.is_some_and(|runner| {
@@ -331,7 +339,7 @@ impl World {
             })
     }
 
-    /// Writes the runner's end to its directory.
+    /// Writes the runner's final report to its directory.
     pub(super) fn record(&mut self, machine: usize, key: &RunnerKey, report: &v1::Observation) {
         if let Some(dir) = self.machines[machine].disk.dirs.get_mut(key) {
             dir.record.get_or_insert_with(|| report.clone());
@@ -377,7 +385,7 @@ impl World {
         }
     }
 
-    /// The command ends by itself, now.
+    /// Makes the command exit on its own now.
     pub(super) fn finish_command(&mut self, machine: usize, key: &RunnerKey) {
         let now = self.now;
         if let Some(shim) = self.shim(machine, key).filter(|shim| shim.tree.alive) {
@@ -386,15 +394,15 @@ impl World {
         }
     }
 
-    pub(super) fn kill_shim(&mut self, machine: usize, drawn: u64) {
-        if let Some(key) = self.drawn_shim(machine, drawn) {
+    pub(super) fn kill_shim(&mut self, machine: usize, random: u64) {
+        if let Some(key) = self.drawn_shim(machine, random) {
             self.shim_dies(machine, &key, "it was killed");
         }
     }
 
-    pub(super) fn pause_shim(&mut self, machine: usize, drawn: u64, on: bool) {
+    pub(super) fn pause_shim(&mut self, machine: usize, random: u64, on: bool) {
         if on {
-            if let Some(key) = self.drawn_shim(machine, drawn)
+            if let Some(key) = self.drawn_shim(machine, random)
                 && let Some(shim) = self.shim(machine, &key)
             {
                 shim.stopped += 1;
@@ -416,18 +424,19 @@ impl World {
         }
     }
 
-    fn drawn_shim(&self, machine: usize, drawn: u64) -> Option<RunnerKey> {
+    /// Uses `random` to pick a live shim whose runner has not ended.
+    fn drawn_shim(&self, machine: usize, random: u64) -> Option<RunnerKey> {
         let alive: Vec<&RunnerKey> = self.machines[machine]
             .shims
             .iter()
             .filter(|(_, shim)| shim.alive && shim.stage != Stage::Ended)
             .map(|(key, _)| key)
             .collect();
-        let at = usize::try_from(drawn % alive.len().max(1) as u64).unwrap_or(0);
+        let at = usize::try_from(random % alive.len().max(1) as u64).unwrap_or(0);
         alive.get(at).map(|key| (*key).clone())
     }
 
-    /// Stuck processes finally end, and no shim stays stopped.
+    /// Lets stuck processes exit, and resumes every stopped shim.
     pub(super) fn heal_shims(&mut self, machine: usize) {
         let keys: Vec<RunnerKey> = self.machines[machine].shims.keys().cloned().collect();
         for key in keys {
@@ -447,7 +456,7 @@ impl World {
         let timer = shim.timer_ns().filter(|_| shim.stage != Stage::Forked);
         let runs = shim.alive && shim.stopped == 0 && shim.stage == Stage::Running;
         let stop_sequence = shim.stop_sequence.deadline().filter(|_| runs).map(|ms| ms * MS);
-        let countdown = shim.countdown.wake_ms().filter(|_| runs).map(|ms| ms * MS);
+        let countdown = shim.countdown.next_step_at_ms().filter(|_| runs).map(|ms| ms * MS);
         let local = [timer, stop_sequence, countdown].into_iter().flatten().min();
         let end = shim.tree.ends_at.filter(|_| shim.tree.alive && !shim.tree.stuck);
         let wake = [local.map(|local| clock.when(local)), end].into_iter().flatten().min();

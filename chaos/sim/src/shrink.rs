@@ -1,4 +1,4 @@
-//! Minimises a failing case: drops everything after its end, then every fault and act that it does not need.
+//! Minimises a failing case: drops everything after the failure, then every fault and action that is not needed to reproduce it.
 
 use std::time::{Duration, Instant};
 

@@ -3,7 +3,7 @@
 
 use stratavore_model::command::Assign;
 use stratavore_model::{Command, Entry};
-use stratavore_node::sans_io::placements;
+use stratavore_node::sans_io::predict_placements;
 
 use super::node::Done;
 use super::world::World;
@@ -25,7 +25,7 @@ impl World {
         let subject = &self.nodes[node];
         match &entry.command {
             Command::Launch(launch) if subject.lead.as_ref().is_some_and(|lead| !lead.guessing) => {
-                placements(&subject.state, launch, self.stamp(node))
+                predict_placements(&subject.state, launch, self.stamp(node))
             }
             _ => Vec::new(),
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use stratavore_model::{Entry, Millis};
-use stratavore_node::sans_io::is_off;
+use stratavore_node::sans_io::exceeds_skew_tolerance;
 
 use super::clock::{Ns, SECOND};
 use super::mutant::Mutant;
@@ -25,28 +25,28 @@ impl World {
         self.zero + Duration::from_nanos(self.nodes[node].clock.at(self.now))
     }
 
-    /// The time of an entry that this node makes.
+    /// The timestamp that this node would put on a new entry.
     pub(super) fn stamp(&self, node: usize) -> Millis {
-        self.nodes[node].clocks.stamp(self.wall_of_node(node), self.instant(node))
+        self.nodes[node].clocks.choose_timestamp(self.wall_of_node(node), self.instant(node))
     }
 
-    /// As in raft's handle: the caller's time, unless this node's clock overrides it. The node that writes a forwarded entry stamps it
-    /// again.
+    /// Sets the entry's timestamp from this node's clock, as the `stratavore_raft` handle does, unless the entry is
+    /// bound to a term. A forwarded entry is stamped again by the node that writes it.
     pub(super) fn stamp_entry(&self, node: usize, entry: &mut Entry) {
         let stamp = self.stamp(node);
         if self.is(Mutant::ReportBringsItsTime) {
             entry.at = if entry.term.is_some() { entry.at } else { stamp };
         } else {
-            stratavore_raft::stamp(entry, Some(stamp));
+            stratavore_raft::set_entry_timestamp(entry, Some(stamp));
         }
     }
 
-    /// Whether the node knows enough clocks to say whose is wrong.
+    /// Whether the node has samples of enough clocks to tell which one is wrong.
     pub(super) fn knows_clocks(&self, node: usize) -> bool {
         self.nodes[node].clocks.ahead_ms(self.wall_of_node(node), self.instant(node)).is_some()
     }
 
-    /// Asks the voters for their clocks; a leader whose own is off lets another one lead.
+    /// Samples the voters' clocks. A leader whose own clock is too far off hands over to a voter with an accurate one.
     pub(super) fn ask_clocks(&mut self, node: usize) {
         if self.now < self.nodes[node].clocks_at {
             return;
@@ -54,8 +54,8 @@ impl World {
         self.nodes[node].clocks_at = self.now + PERIOD;
         let instant = self.instant(node);
         for other in 0..self.nodes.len() {
-            let there = &self.nodes[other];
-            let answers = there.up && there.paused == 0;
+            let peer = &self.nodes[other];
+            let answers = peer.up && peer.paused == 0;
             if other != node
                 && answers
                 && self.network.is_connected(Endpoint::Node(node), Endpoint::Node(other))
@@ -64,13 +64,13 @@ impl World {
                 self.nodes[node].clocks.record_sample(node_id(other), wall, instant);
             }
         }
-        let (own, subject) = (self.wall_of_node(node), &self.nodes[node]);
-        let off = subject.clocks.ahead_ms(own, instant).is_some_and(is_off);
-        if off && subject.leads() == Some(self.log.term) && self.can_serve(node) {
-            let right = subject.clocks.accurate_voters(own, instant);
-            let able = (0..self.nodes.len())
-                .find(|other| right.contains(&node_id(*other)) && self.can_serve(*other));
-            if let Some(other) = able {
+        let (own_time, sim_node) = (self.wall_of_node(node), &self.nodes[node]);
+        let is_skewed = sim_node.clocks.ahead_ms(own_time, instant).is_some_and(exceeds_skew_tolerance);
+        if is_skewed && sim_node.leads() == Some(self.log.term) && self.can_serve(node) {
+            let accurate = sim_node.clocks.accurate_voters(own_time, instant);
+            let successor = (0..self.nodes.len())
+                .find(|other| accurate.contains(&node_id(*other)) && self.can_serve(*other));
+            if let Some(other) = successor {
                 self.hand_over(other);
             }
         }

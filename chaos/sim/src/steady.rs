@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use stratavore_cli::clock_skew::cluster_time_from_refusal;
 use stratavore_model::command::{
-    Assign, CordonHost, ENDED_KEPT, EventRetention, Kill, Selector, SetQuota, Trim,
+    Assign, CordonHost, EventRetention, Kill, SETTLED_RUNNERS_MAX, Selector, SetQuota, Trim,
 };
-use stratavore_model::dedup::{WINDOW_MS, WINDOW_ROWS};
+use stratavore_model::dedup::{DEDUP_KEPT_MS, DEDUP_ROWS_MAX};
 use stratavore_model::{
     Actor, Code, Command, DAY_MS, Entry, Epoch, HostId, Millis, Reply, Role, RunnerId, RunnerState, Table,
 };
-use stratavore_node::sans_io::{Trimming, clock_reset, placements, requests};
+use stratavore_node::sans_io::{TrimSchedule, clock_reset, predict_placements, requests};
 
 use super::Mutant;
 use super::decisions::lab::{Lab, admin};
@@ -52,17 +52,17 @@ pub enum Span {
     Load {
         seconds: u64,
     },
-    /// Load while the leader's clock is days ahead; then it is right again, and somebody resets the cluster's time.
+    /// Load while the leader's clock is days ahead; then the clock is corrected and an operator resets the cluster's time.
     WrongClock {
         seconds: u64,
     },
-    /// Nobody asks for anything.
+    /// An idle period without requests.
     Rest {
         hours: u64,
     },
 }
 
-/// The run that the tests use. During its rest, twice as many request ids expire as one trim deletes.
+/// The run that the tests use. During its idle period, twice as many request ids expire as one trim deletes.
 pub const SHORT: &[Span] = &[
     Span::Load { seconds: 1200 },
     Span::WrongClock { seconds: 60 },
@@ -95,7 +95,7 @@ pub struct Played {
     pub hours: f64,
     pub requests: u64,
     pub entries: u64,
-    /// Rows of each table, and the most that it may have.
+    /// The row count and the row limit of each table.
     pub rows: BTreeMap<Table, (usize, usize)>,
 }
 
@@ -154,8 +154,8 @@ struct Start {
 #[derive(Debug)]
 struct Steady {
     lab: Lab,
-    trimming: Trimming,
-    /// Since the leader's term began.
+    trimming: TrimSchedule,
+    /// The time elapsed since the leader's term began.
     passed: Duration,
     /// How far the leader's clock is ahead.
     ahead_ms: u64,
@@ -172,16 +172,16 @@ struct Steady {
 impl Steady {
     fn new(mutant: Option<Mutant>) -> Self {
         let mut lab = Lab::new();
-        lab.checked = false;
+        lab.checks_invariants = false;
         for host in 0..HOSTS {
-            lab.host(&format!("h{host}"), SLOTS);
+            lab.add_connected_host(&format!("h{host}"), SLOTS);
         }
         for project in PROJECTS {
             lab.create_project(project, QUOTA).expect("a project");
         }
         Self {
             lab,
-            trimming: Trimming::default(),
+            trimming: TrimSchedule::default(),
             passed: Duration::ZERO,
             ahead_ms: 0,
             placed: Vec::new(),
@@ -197,7 +197,7 @@ impl Steady {
 
     fn pass(&mut self, time: Duration) {
         self.passed += time;
-        self.lab.pass(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        self.lab.advance_clock(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
     }
 
     fn load(&mut self, seconds: u64) -> Result<(), String> {
@@ -213,7 +213,7 @@ impl Steady {
             }
             self.report();
             self.pass(Duration::from_secs(1));
-            if second.is_multiple_of(Trimming::CHECK_INTERVAL.as_secs()) {
+            if second.is_multiple_of(TrimSchedule::CHECK_INTERVAL.as_secs()) {
                 self.trim()?;
             }
             // A real node keeps the log and the changes on disk; dropping them saves memory.
@@ -228,7 +228,7 @@ impl Steady {
     /// time, as the command line does.
     fn ask(&mut self, command: Command) -> Result<Reply, String> {
         self.requests += 1;
-        let (request_id, at) = (Some(self.lab.v7(self.ahead_ms)), self.lab.now);
+        let (request_id, at) = (Some(self.lab.request_id_with_age(self.ahead_ms)), self.lab.now);
         let entry = Entry { actor: admin(), request_id, at, term: None, command };
         let rejected = match self.lab.apply_entry(&entry).reply.into_result() {
             Ok(reply) => return Ok(reply),
@@ -237,10 +237,10 @@ impl Steady {
         let after = self.passed.as_secs_f64() / HOUR as f64;
         let name = entry.command.name();
         let refused = |rejected| format!("{name} is refused after {after:.1} hours: {rejected}");
-        let cluster_time =
-            cluster_time_from_refusal(&requests::refused(rejected.clone())).filter(|_| self.ahead_ms > 0);
+        let cluster_time = cluster_time_from_refusal(&requests::status_for_rejection(rejected.clone()))
+            .filter(|_| self.ahead_ms > 0);
         let Some(cluster_ms) = cluster_time else { return Err(refused(rejected)) };
-        let request_id = Some(self.lab.v7(at.since(Millis(cluster_ms))));
+        let request_id = Some(self.lab.request_id_with_age(at.since(Millis(cluster_ms))));
         self.lab.apply_entry(&Entry { request_id, ..entry }).reply.into_result().map_err(refused)
     }
 
@@ -249,12 +249,12 @@ impl Steady {
         let project = PROJECTS[self.launches % PROJECTS.len()];
         self.launches += 1;
         let launch = self.lab.launch_command(project, 1);
-        let placements = placements(&self.lab.state, &launch, self.lab.now);
+        let placements = predict_placements(&self.lab.state, &launch, self.lab.now);
         let Some((runner, host)) = placements.first().map(|first| (first.runner, first.host)) else {
             return Err(format!("a launch in {project} waits beside free room"));
         };
         self.ask(Command::Launch(launch))?;
-        match self.lab.system(Command::Assign(Assign { placements })) {
+        match self.lab.apply_as_system(Command::Assign(Assign { placements })) {
             Ok(Reply::Assigned { placed, .. }) if placed.len() == 1 => {
                 self.placed.push(Start { runner, epoch: placed[0].1, host });
                 Ok(())
@@ -289,7 +289,7 @@ impl Steady {
 
     fn log_in(&mut self) -> Result<(), String> {
         self.logins += 1;
-        let (token, name) = (self.lab.token(Role::User), format!("person-{}", self.logins));
+        let (token, name) = (self.lab.create_token(Role::User), format!("person-{}", self.logins));
         self.lab
             .join_user(token, &name)
             .map(drop)
@@ -299,13 +299,13 @@ impl Steady {
     /// Applies the hosts' reports of started and killed runners, as one batch.
     fn report(&mut self) {
         let (started, ended) = (std::mem::take(&mut self.placed), std::mem::take(&mut self.killed));
-        let mut output: BTreeMap<HostId, Vec<_>> = BTreeMap::new();
+        let mut by_host: BTreeMap<HostId, Vec<_>> = BTreeMap::new();
         for (starts, rev, state) in
             [(&started, 1, RunnerState::Running), (&ended, 5, RunnerState::Terminated)]
         {
             for start in starts {
-                let observed = self.lab.observed(start.runner, start.epoch, rev, state);
-                output.entry(start.host).or_default().push(observed);
+                let observed = self.lab.build_observation(start.runner, start.epoch, rev, state);
+                by_host.entry(start.host).or_default().push(observed);
             }
         }
         self.running.extend(started);
@@ -314,7 +314,7 @@ impl Steady {
             let command = Command::Report(self.lab.report_command(host, observations));
             Entry { actor: Actor::Host(host), request_id: None, at, term: None, command }
         };
-        let parts = output.into_iter().map(part).collect();
+        let parts = by_host.into_iter().map(part).collect();
         let command = Command::Batch(parts);
         self.lab.apply_entry(&Entry { actor: Actor::System, request_id: None, at, term: None, command });
     }
@@ -328,7 +328,7 @@ impl Steady {
             }
             let trim = Trim { elapsed_ms: self.trimming.elapsed_ms(self.passed), events: EVENTS };
             self.lab
-                .system(Command::Trim(trim))
+                .apply_as_system(Command::Trim(trim))
                 .map_err(|rejected| format!("trim is refused: {rejected}"))?;
             self.trimming.record_trim(self.passed, self.lab.index);
             self.trimmed = (self.passed, self.lab.index);
@@ -338,34 +338,35 @@ impl Steady {
 
     /// Whether the deliberate bug `TrimByTheHour` postpones this trim.
     fn is_postponed(&self, index: u64) -> bool {
-        let (when, at) = self.trimmed;
+        let (trim_time, trim_index) = self.trimmed;
         self.mutant == Some(Mutant::TrimByTheHour)
-            && at > 0
-            && index - at < 20_000
-            && self.passed - when < Duration::from_secs(HOUR)
+            && trim_index > 0
+            && index - trim_index < 20_000
+            && self.passed - trim_time < Duration::from_secs(HOUR)
     }
 
     /// Runs load while the leader's clock is wrong, then resets the time. Every request must be served, the
     /// reset must succeed, and an earlier request must not take effect again (rules P4, P25).
     fn load_by_wrong_clock(&mut self, seconds: u64) -> Result<(), String> {
-        let (asked, project) = (self.lab.v7(0), PROJECTS[0]);
-        let Ok(Reply::Launched { runners: first, .. }) = self.lab.launch_with_request(project, asked) else {
+        let (early_id, project) = (self.lab.request_id_with_age(0), PROJECTS[0]);
+        let Ok(Reply::Launched { runners: first, .. }) = self.lab.launch_with_request(project, early_id)
+        else {
             return Err("a launch is refused".into());
         };
         self.lab.kill(&first, false).map_err(|rejected| rejected.to_string())?;
-        self.lab.pass(AHEAD_MS);
+        self.lab.advance_clock(AHEAD_MS);
         self.ahead_ms = AHEAD_MS;
         self.load(seconds)?;
         self.ahead_ms = 0;
         self.lab.now = self.lab.now.minus(AHEAD_MS);
-        let request = self.lab.v7(0);
-        let (request, reset) = clock_reset::reset(&self.lab.state, self.lab.now, request, 0);
+        let request = self.lab.request_id_with_age(0);
+        let (request, reset) = clock_reset::build_reset_command(&self.lab.state, self.lab.now, request, 0);
         let outcome = self.lab.apply(admin(), Some(request), reset).reply.into_result();
         outcome.map_err(|rejected| format!("the reset of the clock is refused: {rejected}"))?;
         if self.lab.state.now() != self.lab.now {
             return Err(format!("the time was reset to {}, and is {}", self.lab.now, self.lab.state.now()));
         }
-        match self.lab.launch_with_request(project, asked) {
+        match self.lab.launch_with_request(project, early_id) {
             Ok(Reply::Launched { runners, .. }) if runners == first => Ok(()),
             Err(rejected) if rejected.code == Code::RequestIdExpired => Ok(()),
             other => Err(format!("a launch of before the reset is carried out again: {other:?}")),
@@ -383,8 +384,8 @@ impl Steady {
             return Err(format!("{table:?} has {count} rows, and may have {most}"));
         }
         // Expired request ids are trimmed at least once an hour.
-        let oldest = state.oldest_dedup().map_or(0, |row| state.now().since(row.sort_time()));
-        if oldest > WINDOW_MS + 2 * HOUR * 1000 {
+        let oldest = state.oldest_dedup_row().map_or(0, |row| state.now().since(row.time_for_trimming()));
+        if oldest > DEDUP_KEPT_MS + 2 * HOUR * 1000 {
             return Err(format!("a request of {} hours ago is remembered", oldest / HOUR / 1000));
         }
         let hours = self.passed.as_secs_f64() / HOUR as f64;
@@ -406,8 +407,10 @@ impl Steady {
             Table::Key => 2 + HOSTS + self.logins,
             Table::Token => day.min(HOSTS + self.logins),
             // A trim is due at a tenth over the limit, and some more runners end before it happens.
-            Table::Runner => ENDED_KEPT + ENDED_KEPT / 8 + self.lab.state.live_runners(),
-            Table::Dedup => WINDOW_ROWS + WINDOW_ROWS / 100,
+            Table::Runner => {
+                SETTLED_RUNNERS_MAX + SETTLED_RUNNERS_MAX / 8 + self.lab.state.live_runner_count()
+            }
+            Table::Dedup => DEDUP_ROWS_MAX + DEDUP_ROWS_MAX / 100,
             Table::Segment => usize::try_from(EVENTS.count / SEGMENT_EVENTS * 11 / 10).unwrap_or(0),
         }
     }
@@ -418,8 +421,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trim_that_leaves_much_behind_is_noticed() {
-        let output = play(SHORT, Some(Mutant::TrimByTheHour)).unwrap_err();
-        assert!(output.contains("hours ago is remembered"), "{output}");
+    fn trimming_too_rarely_is_detected() {
+        let error = play(SHORT, Some(Mutant::TrimByTheHour)).unwrap_err();
+        assert!(error.contains("hours ago is remembered"), "{error}");
     }
 }

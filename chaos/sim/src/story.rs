@@ -12,8 +12,8 @@ pub(super) struct Story {
 }
 
 impl Story {
-    /// `keep_log` says whether to keep the lines, which cost more than the events that they describe. The
-    /// digest is always kept.
+    /// `keep_log` says whether to keep the lines, which take longer to format than their events take to
+    /// simulate. The digest is always kept.
     pub(super) const fn new(keep_log: bool) -> Self {
         Self { keep_log, lines: std::collections::VecDeque::new(), digest: 0xcbf2_9ce4_8422_2325 }
     }

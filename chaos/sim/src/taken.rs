@@ -1,6 +1,6 @@
-//! Tracks the starts (epochs) of runners that were lost to machine failures: those whose processes neither
-//! their command nor a person ended. Only the simulated machines know this; the checks compare it with what
-//! the cluster concludes from their reports.
+//! Tracks the starts (epochs) of runners that were lost to machine failures: their processes did not exit
+//! by themselves and were not stopped by a user. Only the simulated machines know this; the checks compare it
+//! with what the cluster concludes from their reports.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ use super::clock::Ns;
 #[derive(Debug, Default)]
 pub(super) struct Taken(BTreeMap<(RunnerId, Epoch), Ns>);
 
-/// A runner and its epoch as the cluster knows them.
+/// Converts an agent's `RunnerKey` to the cluster's runner id and epoch.
 pub(super) fn named(key: &RunnerKey) -> Option<(RunnerId, Epoch)> {
     let epoch = Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
-    Some((key.runner().parse().ok()?, epoch))
+    Some((key.runner_id().parse().ok()?, epoch))
 }
 
 impl Taken {
     /// Records the loss of an epoch, unless it is already recorded.
     pub(super) fn note(&mut self, key: &RunnerKey, now: Ns) {
-        if let Some(named) = named(key) {
-            self.0.entry(named).or_insert(now);
+        if let Some(start) = named(key) {
+            self.0.entry(start).or_insert(now);
         }
     }
 

@@ -27,7 +27,7 @@ const COUNTED_EVENTS: [&str; 9] = [
     FORGOTTEN,
 ];
 
-/// The seeds of one run, during and after it.
+/// The progress and the totals of a run over a range of seeds.
 #[derive(Debug, Default)]
 pub(super) struct Total {
     next: u64,
@@ -86,7 +86,7 @@ impl Total {
         Some(self.failed.entry(seed).or_insert_with(|| format!("{}: {}", broken.rule, broken.what)))
     }
 
-    /// A progress line, with the seed at which another run would have to begin.
+    /// A progress line, with the seed from which an interrupted run could be resumed.
     pub(super) fn progress(&self) -> String {
         let from = self.under_way.first().copied().unwrap_or(self.next);
         let (hours, failed) = (self.played_ns as f64 / HOUR_NS, self.failed.len());
@@ -124,15 +124,15 @@ impl Total {
     }
 }
 
-/// `name  what: kind times, kind times, …` on as many lines as it takes.
+/// Formats `name  heading, kind count, kind count, …`, wrapped at `WIDTH` columns.
 fn listed<'a>(
     name: &str,
-    what: String,
-    of: &BTreeMap<&'static str, u64>,
+    heading: String,
+    counts: &BTreeMap<&'static str, u64>,
     kinds: impl Iterator<Item = &'a &'static str>,
 ) -> Vec<String> {
-    let words = kinds.map(|kind| format!("{kind} {}", of.get(kind).unwrap_or(&0)));
-    let mut lines = vec![format!("{name:<12}{what}")];
+    let words = kinds.map(|kind| format!("{kind} {}", counts.get(kind).unwrap_or(&0)));
+    let mut lines = vec![format!("{name:<12}{heading}")];
     for word in words {
         match lines.last_mut() {
             Some(line) if line.len() + word.len() + 2 <= WIDTH => *line += &format!(", {word}"),

@@ -35,7 +35,7 @@ impl Trace {
     /// Reads a file.
     ///
     /// # Errors
-    /// When it cannot be read, is something else, or is of another version.
+    /// When it cannot be read, is not a trace, or has another format version.
     pub fn read(path: &Path) -> Result<Self, TraceError> {
         let text = std::fs::read_to_string(path).map_err(|error| TraceError::Io(path.to_owned(), error))?;
         let foreign = |what: &str| TraceError::Foreign(path.to_owned(), what.to_owned());

@@ -1,8 +1,8 @@
 //! The simulated cluster of one seed (a world): its nodes, machines and network, and the queue of future
 //! events.
 //!
-//! Events for a paused process wait until it resumes; events for a process that has died are dropped. Nothing
-//! here decides for the product: decisions come from its own sans-I/O logic. A shim is the small process that
+//! Events for a paused process wait until it resumes; events for a process that has died are dropped. All
+//! product decisions are made by the product's own sans-I/O logic. A shim is the small process that
 //! supervises one runner and outlives the agent.
 
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ pub(super) enum SimEvent {
     /// The stand-in for Raft checks which nodes can lead.
     Watch,
     Commit(u64),
-    /// A node asked whether it leads: its followers answer.
+    /// A node's quorum round reaches its followers, which confirm whether it is still the leader.
     Round {
         node: usize,
         life: u32,
@@ -110,7 +110,7 @@ pub(super) enum SimEvent {
         payload: Box<LinkMessage>,
     },
     NodeLinkGone(usize),
-    /// Months pass in which nothing happens.
+    /// The calendar jumps ahead by months.
     Months {
         days: u64,
     },
@@ -132,7 +132,7 @@ pub(super) enum SimEvent {
         client: usize,
         attempt: u32,
     },
-    /// A node checks whether the time that it lowered has stayed lowered.
+    /// After resetting the cluster's time to an earlier value, a node checks that the reset has lasted.
     CheckReset(super::clock_reset::Lowered),
 
     PowerOn {
@@ -168,7 +168,7 @@ pub(super) enum SimEvent {
     Readopt(RunnerKey),
     Reap(RunnerKey),
     CheckDisk,
-    /// The agent is told that its machine goes down.
+    /// The agent is notified that its machine is shutting down.
     Halt,
     PowerGoes,
     JoinAgain(usize),
@@ -189,7 +189,7 @@ pub(super) struct Scheduled {
 pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) now: Ns,
-    /// The length of the skipped months: calendars show them, but no clock has counted them.
+    /// The length of the skipped months: wall clocks include it, but monotonic clocks do not.
     pub(super) skipped_ms: u64,
     /// The origin from which the nodes' sans-I/O logic measures durations; only differences are ever used.
     pub(super) zero: std::time::Instant,
@@ -435,8 +435,8 @@ impl World {
         self.wrong.duplicate > 0 && self.network.chance(250)
     }
 
-    /// How long a fault that lasts for `lasts` keeps a process down.
-    pub(super) fn down_for(&self, lasts: Ns) -> Ns {
-        lasts.clamp(SECOND / 5, 200 * SECOND)
+    /// How long a fault of this duration keeps a process down.
+    pub(super) fn down_for(&self, duration: Ns) -> Ns {
+        duration.clamp(SECOND / 5, 200 * SECOND)
     }
 }

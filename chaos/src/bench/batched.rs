@@ -36,7 +36,7 @@ pub fn reports(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
     let farm = Plan::default().nodes(3).agents(0).start();
     let set_up = async { timeout(SET_UP, reporters(&farm)).await };
-    let reporters = runtime.block_on(set_up).expect("agents in time").expect("start the agents");
+    let reporters = runtime.block_on(set_up).expect("the agents to start in time").expect("start the agents");
     let peer = etcd(&runtime);
     let span = Span::seconds(effort.seconds(2));
     let (mut mine, mut theirs) = (Runs::default(), Runs::default());
@@ -89,8 +89,8 @@ impl Reporter {
         let mut runners: Vec<v1::DesiredRunner> = Vec::new();
         let mut desired = link.first.take();
         loop {
-            let lines = desired.take().into_iter().flat_map(|desired| desired.runners);
-            runners.extend(lines.filter(|line| line.start.is_some()));
+            let listed = desired.take().into_iter().flat_map(|desired| desired.runners);
+            runners.extend(listed.filter(|runner| runner.start.is_some()));
             if runners.len() == RUNNERS as usize {
                 break;
             }
@@ -113,10 +113,10 @@ impl Reporter {
         let runs = self.rev % 2 == 1;
         let state = if runs { v1::RunnerState::Running } else { v1::RunnerState::Paused };
         let reason = "r".repeat(REASON_BYTES);
-        let observation = |line: &v1::DesiredRunner| v1::Observation {
+        let observation = |runner: &v1::DesiredRunner| v1::Observation {
             state: state.into(),
             reason: reason.clone(),
-            ..running(line, self.rev)
+            ..running(runner, self.rev)
         };
         let runners = self.runners.iter().map(observation).collect();
         self.link.send_frame(Up::Observed(v1::Observed { runners, full: false, seen: None })).await?;

@@ -64,7 +64,7 @@ pub fn ten_thousand() -> Vec<Figure> {
     eventually_true("all runners to run", Duration::from_secs(300), || {
         farm.cli(&["status", "-o", "json"]).ok().json()["runners"]["running"] == RUNNERS
     });
-    let ask = |arguments: &[&str]| median(|| drop(farm.cli(arguments).ok()));
+    let time_cli = |arguments: &[&str]| median(|| drop(farm.cli(arguments).ok()));
     let first_screen = |command, text| median(|| await_text(&farm.terminal(&[command], 24, 80), text));
     let context = farm.admin_context().to_string_lossy().into_owned();
     let completion = median(|| {
@@ -73,8 +73,8 @@ pub fn ten_thousand() -> Vec<Figure> {
         assert!(offered.stdout.contains("bench-9999"), "{offered}");
     });
     let mut figures = vec![
-        Figure::new("crowd_status", ask(&["status"]), "ms", "< 50 ms"),
-        Figure::new("crowd_runners", ask(&["runners"]), "ms", ""),
+        Figure::new("crowd_status", time_cli(&["status"]), "ms", "< 50 ms"),
+        Figure::new("crowd_runners", time_cli(&["runners"]), "ms", ""),
         Figure::new("crowd_completion", completion, "ms", "< 300 ms"),
         Figure::new("crowd_watch_first_screen", first_screen("watch", " more"), "ms", "< 500 ms"),
         Figure::new("crowd_top_first_screen", first_screen("top", "10000 working"), "ms", "< 500 ms"),

@@ -18,7 +18,7 @@ pub fn writes(effort: Effort) -> Vec<Figure> {
     let peer = etcd(&runtime);
     let span = Span::seconds(effort.seconds(2));
     let mut figures = Vec::new();
-    for (clients, aims) in CLIENTS {
+    for (clients, targets) in CLIENTS {
         let (mut mine, mut theirs) = (Runs::default(), Runs::default());
         // The two systems take turns, so that noise on the machine affects both.
         for _ in 0..REPETITIONS {
@@ -29,7 +29,7 @@ pub fn writes(effort: Effort) -> Vec<Figure> {
                 theirs.run(&runtime, &peer.pids(), writers, span);
             }
         }
-        figures.extend(compared(&format!("durable_{clients}"), &mine, &theirs, aims));
+        figures.extend(compared(&format!("durable_{clients}"), &mine, &theirs, targets));
     }
     figures
 }

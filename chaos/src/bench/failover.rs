@@ -1,5 +1,5 @@
-//! Measures the time from `kill -9` of the leader to the next accepted write at a surviving node, and whether any acknowledged write is
-//! lost. Each write has its own key, so that it can be looked up afterwards.
+//! Measures the time from `kill -9` of the leader to the next accepted write at a surviving node, and whether any
+//! acknowledged write is lost. Each write has its own key, so that it can be looked up afterwards.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -125,8 +125,8 @@ fn kill<C: Cluster>(cluster: &mut C, runtime: &Runtime, acknowledged: &Acknowled
     cluster.kill(leader);
     let began = Instant::now();
     load.abort_all();
-    let left = writers.into_iter().enumerate().filter(|(at, _)| *at != leader).map(|(_, writer)| writer);
-    let took = runtime.block_on(first_accepted(left.collect(), acknowledged, began));
+    let survivors = writers.into_iter().enumerate().filter(|(at, _)| *at != leader).map(|(_, writer)| writer);
+    let took = runtime.block_on(first_accepted(survivors.collect(), acknowledged, began));
     cluster.restart(leader, runtime);
     took
 }

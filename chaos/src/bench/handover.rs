@@ -93,9 +93,9 @@ async fn gap<O: Operation>(writers: Vec<O>, hand_over: impl Future<Output = anyh
     sleep(AROUND).await;
     let ended = Instant::now();
     tasks.abort_all();
-    let mut at: Vec<Instant> = acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    at.retain(|at| *at >= began && *at <= ended);
-    at.extend([began, ended]);
-    at.sort();
-    at.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+    let mut times: Vec<Instant> = acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    times.retain(|at| *at >= began && *at <= ended);
+    times.extend([began, ended]);
+    times.sort();
+    times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
 }

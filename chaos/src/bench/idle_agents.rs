@@ -1,4 +1,5 @@
-//! Measures what twenty thousand idle agents cost the leader and all nodes, a leader change under that load, and their first runners.
+//! Measures the load that twenty thousand idle agents put on the leader and on all nodes, the effect of a leader change
+//! under that load, and how fast an idle agent receives a start order.
 
 use std::time::{Duration, Instant};
 
@@ -67,21 +68,21 @@ async fn measure(farm: &LocalFarm, span: Duration) -> anyhow::Result<Vec<Figure>
     let hosts = join::hosts(&context, &servers, "agent", AGENTS, SLOTS).await?;
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
     sleep(SETTLE).await;
-    let [_, alone] = cpu_percent(farm, SETTLE).await?;
+    let [_, without_agents] = cpu_percent(farm, SETTLE).await?;
     let before = resident_kib(farm);
     let settings = Settings { node: None, pauses: true };
     let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, settings, BOUND).await?;
     sleep(FIRST_RESYNC).await;
     let (agents, counters) = (count(AGENTS as u64), &swarm.counters);
-    let each = (resident_kib(farm) - before) / agents;
+    let kib_per_agent = (resident_kib(farm) - before) / agents;
     let (began, renewals, other_frames) =
         (Instant::now(), Counters::read(&counters.renewals), Counters::read(&counters.other_frames));
     let [leader, all] = cpu_percent(farm, span).await?;
     let rate = |counter, before| count(Counters::read(counter) - before) / began.elapsed().as_secs_f64();
     let mut figures = vec![
         Figure::new("agents_idle", agents, "count", ""),
-        Figure::new("agent_connection_rss", each, "KiB", "<= 60 KiB"),
-        Figure::new("nodes_cpu_without_agents", alone, "% of a core", ""),
+        Figure::new("agent_connection_rss", kib_per_agent, "KiB", "<= 60 KiB"),
+        Figure::new("nodes_cpu_without_agents", without_agents, "% of a core", ""),
         Figure::new("agents_idle_cpu_leader", leader, "% of a core", "< 10 %"),
         Figure::new("agents_idle_cpu_all_nodes", all, "% of a core", ""),
         Figure::new("agents_idle_renewals", rate(&counters.renewals, renewals), "1/s", ""),

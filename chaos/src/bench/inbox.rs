@@ -1,4 +1,4 @@
-//! Measures how fast an agent program's permission question reaches a client, and how fast the answer takes effect. It
+//! Measures how fast a coding agent's permission question reaches a client, and how fast the answer takes effect. It
 //! uses the real Claude Code in a terminal, and three nodes.
 
 use std::time::{Duration, SystemTime};
@@ -35,9 +35,10 @@ pub fn answers() -> Vec<Figure> {
     for n in 0..=QUESTIONS {
         let question = loop {
             let next = runtime.block_on(async { tokio::time::timeout(TIMEOUT, watch.message()).await });
-            let now = next.expect("a question in time").expect("the stream").expect("a message").questions;
+            let questions =
+                next.expect("a question in time").expect("the stream").expect("a message").questions;
             if let Some(open) =
-                now.into_iter().find(|it| it.state == "open" && it.text == format!("touch {n}"))
+                questions.into_iter().find(|it| it.state == "open" && it.text == format!("touch {n}"))
             {
                 break open.id;
             }
@@ -50,13 +51,15 @@ pub fn answers() -> Vec<Figure> {
             AnswerQuestionRequest { request_id, question, choice: "allow".into(), ..Default::default() };
         runtime.block_on(inbox.answer_question(answer)).expect("answer");
         let file = tree.join(n.to_string());
-        let runs = async {
+        let file_created = async {
             while !file.exists() {
                 tokio::time::sleep(Duration::from_millis(2)).await
             }
         };
-        runtime.block_on(async { tokio::time::timeout(TIMEOUT, runs).await }).expect("the command to run");
-        // The first one includes the start of the program's shell.
+        runtime
+            .block_on(async { tokio::time::timeout(TIMEOUT, file_created).await })
+            .expect("the command to run");
+        // The first sample is skipped, because it includes starting Claude Code's shell.
         if n > 0 {
             answered.push(began.elapsed().unwrap_or_default());
             asked.push(since_call.unwrap_or_default());

@@ -20,15 +20,15 @@ use crate::eventually::{SOON, eventually};
 use crate::farm::{LocalFarm, Plan};
 use crate::ran::run;
 
-/// Single launches per figure: enough for a p99 that one hiccup does not decide.
+/// Single launches per figure: enough that a single outlier does not determine the p99.
 const LAUNCHES: usize = 200;
 /// Launches in the throughput benchmark: a few seconds of work at the target rate.
 const SUSTAINED: u32 = 4000;
-/// Runners per request of the sustained figure, as a batch client would send them.
+/// Runners per request in the throughput benchmark, as a batch client would send them.
 const BATCH: u32 = 50;
 /// Requests in flight: enough to keep the commit pipeline full.
 const IN_FLIGHT: u32 = 8;
-/// Retries, under the same id, of a request that a slow machine has not committed in time.
+/// How often a request is retried, with the same id, if a slow machine has not committed it in time.
 const RETRIES: u32 = 5;
 /// A project quota that no benchmark reaches.
 pub(super) const MAX_RUNNERS: &str = "100000";
@@ -45,9 +45,9 @@ pub(super) fn farm_with(sections: &[String]) -> LocalFarm {
     farm
 }
 
-/// The stamp that the probe wrote at its first instruction.
+/// Waits for the timestamp that the probe writes when it starts, and returns it.
 fn stamp(file: &Path) -> Duration {
-    eventually("the child's stamp", SOON, || {
+    eventually("the child's timestamp", SOON, || {
         let text = std::fs::read_to_string(file).unwrap_or_default();
         let line = text.lines().next().filter(|_| text.ends_with('\n'));
         line.and_then(|l| l.parse().ok()).map(Duration::from_nanos).ok_or("none yet")
@@ -155,8 +155,8 @@ fn shims_ready(logs: &Path) -> Vec<Figure> {
             found += 1;
         }
     }
-    // The last one may not be written yet.
-    assert!(found + 1 >= LAUNCHES, "{found} starts in the agent's log, {LAUNCHES} were made");
+    // The last launch may not be in the log yet.
+    assert!(found + 1 >= LAUNCHES, "{found} starts in the agent's log, expected {LAUNCHES}");
     vec![
         Figure::new("shim_spawn_ready_p50", samples.p50(), "ms", "< 10 ms"),
         Figure::new("shim_spawn_ready_p99", samples.p99(), "ms", ""),
@@ -180,7 +180,7 @@ pub fn sustained() -> Vec<Figure> {
     figures
 }
 
-/// Launches `total` runners of `/bin/true`, `batch` to a request, some requests at a time.
+/// Launches `total` runners of `/bin/true`, `batch` per request, with several requests in flight.
 ///
 /// # Panics
 /// When a launch is refused.
@@ -208,7 +208,7 @@ pub(super) async fn submit(channel: &Channel, total: u32, batch: u32) {
 /// Creates the project that [`submit`] launches in.
 ///
 /// # Errors
-/// It is refused.
+/// The server refuses the request.
 pub(super) async fn project(channel: &Channel, path: &str) -> Result<(), tonic::Status> {
     let request = v1::CreateProjectRequest {
         request_id: uuid::Uuid::now_v7().to_string(),

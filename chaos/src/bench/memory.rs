@@ -8,7 +8,7 @@ use crate::eventually::{SOON, eventually};
 use crate::farm::LocalFarm;
 use crate::processes::memory_kib;
 
-/// Idle runners of the per-runner figure.
+/// The number of idle runners in the per-runner benchmark.
 const RUNNERS: u32 = 200;
 const KIB_PER_MIB: f64 = 1024.0;
 
@@ -57,18 +57,18 @@ pub fn per_runner() -> Vec<Figure> {
     std::thread::sleep(Duration::from_secs(3));
     let shims = farm.shims();
     let sizes: Vec<(u64, u64)> = shims.iter().map(|p| memory_kib(p.pid)).collect();
-    let shares: u64 = sizes.iter().map(|s| s.1).sum();
-    let residents: u64 = sizes.iter().map(|s| s.0).sum();
+    let pss_total: u64 = sizes.iter().map(|s| s.1).sum();
+    let rss_total: u64 = sizes.iter().map(|s| s.0).sum();
     let largest = sizes.iter().map(|s| s.0).max().unwrap_or(0);
     let after = programs(&farm);
     let growth = (after.0 - before.0 + after.1 - before.1).max(0.0);
     let runners = f64::from(RUNNERS);
     let processes = f64::from(u32::try_from(shims.len()).unwrap_or(1).max(1));
     vec![
-        Figure::new("shim_rss_mean", kib(residents) / processes / KIB_PER_MIB, "MiB", "< 3 MiB"),
+        Figure::new("shim_rss_mean", kib(rss_total) / processes / KIB_PER_MIB, "MiB", "< 3 MiB"),
         Figure::new("shim_rss_max", kib(largest) / KIB_PER_MIB, "MiB", "< 3 MiB"),
         Figure::new("shim_processes_per_runner", processes / runners, "ratio", ""),
-        Figure::new("runner_shim_pss_mean", kib(shares) / runners, "KiB", ""),
-        Figure::new("runner_memory_all_in", (kib(shares) + growth) / runners, "KiB", ""),
+        Figure::new("runner_shim_pss_mean", kib(pss_total) / runners, "KiB", ""),
+        Figure::new("runner_memory_all_in", (kib(pss_total) + growth) / runners, "KiB", ""),
     ]
 }

@@ -59,13 +59,13 @@ pub fn echo() -> Vec<Figure> {
 /// Reads until `bytes` have arrived or the stream ends. Returns the count, and the time since the first byte.
 fn drain(mut input: impl Read, bytes: u64) -> (u64, Duration) {
     let mut buffer = vec![0; READ_BYTES];
-    let (mut taken, mut started) = (0, None);
-    while taken < bytes {
+    let (mut received, mut started) = (0, None);
+    while received < bytes {
         let Ok(n @ 1..) = input.read(&mut buffer) else { break };
         let _ = *started.get_or_insert_with(Instant::now);
-        taken += n as u64;
+        received += n as u64;
     }
-    (taken, started.map_or(Duration::ZERO, |s| s.elapsed()))
+    (received, started.map_or(Duration::ZERO, |s| s.elapsed()))
 }
 
 #[allow(clippy::cast_precision_loss)]
@@ -80,11 +80,11 @@ fn bare(farm: &LocalFarm, go: &std::path::Path) -> (u64, Duration) {
     let mut command = Command::new(&probe);
     command.arg("terminal").arg(&probe).arg("flood").arg(go).arg(FLOOD_BYTES.to_string());
     let child = command.stdin(duplicate()).stdout(duplicate()).stderr(duplicate()).spawn();
-    let mut child = child.expect("start the flood");
+    let mut child = child.expect("start the probe");
     drop(slave);
     let mut input = File::from(master);
     await_word(&mut input);
-    std::fs::write(go, "").expect("let the flood go");
+    std::fs::write(go, "").expect("signal the probe to start writing");
     let measured = drain(input, FLOOD_BYTES);
     child.wait().ok();
     measured
@@ -108,7 +108,7 @@ fn viewed(farm: &LocalFarm, go: &std::path::Path) -> (u64, Duration) {
         attach.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("attach");
     let mut input = child.stdout.take().expect("a pipe");
     await_word(&mut input);
-    std::fs::write(go, "").expect("let the flood go");
+    std::fs::write(go, "").expect("signal the probe to start writing");
     let measured = drain(input, FLOOD_BYTES);
     child.kill().ok();
     child.wait().ok();
@@ -124,11 +124,11 @@ pub fn flood() -> Vec<Figure> {
     let measured = viewed(&farm, &farm.path("go-viewed"));
     let ours = megabytes_per_second(measured);
     #[allow(clippy::cast_precision_loss)]
-    let whole = measured.0 as f64 / FLOOD_BYTES as f64;
+    let received_share = measured.0 as f64 / FLOOD_BYTES as f64;
     vec![
         Figure::new("output_ratio", ours / reference, "ratio", ">= 0.5"),
         Figure::new("output_viewer", ours, "MB/s", ""),
-        Figure::new("output_received_share", whole, "ratio", "1"),
+        Figure::new("output_received_share", received_share, "ratio", "1"),
         Figure::new("reference_bare_output", reference, "MB/s", ""),
     ]
 }

@@ -21,7 +21,7 @@ const SLOTS: u32 = 1000;
 /// Runners in a short run: a few seconds of work at the target rate. A long run uses the largest project quota.
 const RUNNERS: u64 = 50_000;
 const RUNNERS_MAX: u32 = 100_000;
-/// Runners of one request.
+/// Runners per request.
 const BATCH: u32 = 100;
 /// The time limit, which allows for a hundredth of the expected rate.
 const BOUND: Duration = Duration::from_secs(500);
@@ -36,7 +36,8 @@ enum Timed {
     WholeLife,
 }
 
-/// The rate for waiting runners, and for comparison the rate for runners that are launched and end within the measured time.
+/// Measures the placement rate of runners that are already queued and, for comparison, of runners that are launched
+/// and exit during the measurement.
 #[must_use]
 pub fn runners(effort: Effort) -> Vec<Figure> {
     let total = u32::try_from(effort.seconds(RUNNERS)).map_or(RUNNERS_MAX, |total| total.min(RUNNERS_MAX));
@@ -75,8 +76,8 @@ async fn measure(farm: &LocalFarm, total: u32, timed: Timed) -> anyhow::Result<(
         Timed::Placement => cordon(&channel, &ids, false).await?,
         Timed::WholeLife => launch::submit(&channel, total, BATCH).await,
     }
-    let all = |counters: &Counters| Counters::read(&counters.starts) >= u64::from(total);
-    swarm.until("all start orders", BOUND, all).await?;
+    let all_started = |counters: &Counters| Counters::read(&counters.starts) >= u64::from(total);
+    swarm.until("all start orders", BOUND, all_started).await?;
     Ok((began.elapsed(), nodes_cpu(farm).saturating_sub(cpu)))
 }
 

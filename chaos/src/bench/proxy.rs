@@ -1,5 +1,5 @@
-//! Measures the latency and memory overhead of the proxy through which agent programs reach their model provider. One
-//! thread acts as both the agent program and the provider.
+//! Measures the latency and memory overhead of the proxy through which coding agents reach their model provider. One
+//! thread acts as both the coding agent and the provider.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -52,16 +52,16 @@ fn open(url: &str, key: &str, provider: &TcpListener) -> (Vec<[TcpStream; 2]>, f
     let answer = [b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\n", CHUNK].concat();
     let (mut streams, mut samples) = (Vec::new(), Samples::default());
     for _ in 0..STREAMS {
-        let mut near = TcpStream::connect(address).expect("connect");
-        near.set_read_timeout(Some(TIMEOUT)).expect("set a timeout");
+        let mut client = TcpStream::connect(address).expect("connect");
+        client.set_read_timeout(Some(TIMEOUT)).expect("set a timeout");
         let began = Instant::now();
-        near.write_all(request.as_bytes()).expect("ask");
-        let (far, _) = provider.accept().expect("accept");
-        read_until(&far, b"\"}");
-        pass(&far, &answer, &near);
+        client.write_all(request.as_bytes()).expect("send the request");
+        let (server, _) = provider.accept().expect("accept");
+        read_until(&server, b"\"}");
+        pass(&server, &answer, &client);
         samples.push(began.elapsed());
-        far.set_nodelay(true).expect("send at once");
-        streams.push([near, far]);
+        server.set_nodelay(true).expect("set TCP_NODELAY");
+        streams.push([client, server]);
     }
     (streams, samples.p50())
 }
@@ -77,19 +77,19 @@ fn kept_alive(url: &str, key: &str, provider: &TcpListener) -> f64 {
         stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| stream.set_nodelay(true)).expect("set options");
         stream
     };
-    let (mut near, mut far) = (prepared(TcpStream::connect(address).expect("connect")), None);
+    let (mut client, mut server) = (prepared(TcpStream::connect(address).expect("connect")), None);
     let mut samples = Samples::default();
     for _ in 0..STREAMS {
         let began = Instant::now();
-        near.write_all(request.as_bytes()).expect("ask");
-        let far = far.get_or_insert_with(|| prepared(provider.accept().expect("accept").0));
-        read_until(far, b"\"}");
-        far.write_all(&first).expect("send");
-        read_until(&near, b"}\n\n\r\n");
+        client.write_all(request.as_bytes()).expect("send the request");
+        let server = server.get_or_insert_with(|| prepared(provider.accept().expect("accept").0));
+        read_until(server, b"\"}");
+        server.write_all(&first).expect("send");
+        read_until(&client, b"}\n\n\r\n");
         samples.push(began.elapsed());
-        far.write_all(&rest).expect("send");
-        read_until(&near, b"0\r\n\r\n");
-        // The proxy returns the connection to its pool, and falls asleep as it does between real requests.
+        server.write_all(&rest).expect("send");
+        read_until(&client, b"0\r\n\r\n");
+        // Let the proxy return the connection to its pool and go idle, as it does between real requests.
         std::thread::sleep(Duration::from_millis(5));
     }
     samples.p50()
@@ -97,9 +97,9 @@ fn kept_alive(url: &str, key: &str, provider: &TcpListener) -> f64 {
 
 fn chunks(streams: &[[TcpStream; 2]]) -> f64 {
     let mut samples = Samples::default();
-    for [near, far] in (0..CHUNKS).flat_map(|_| streams) {
+    for [client, server] in (0..CHUNKS).flat_map(|_| streams) {
         let began = Instant::now();
-        pass(far, CHUNK, near);
+        pass(server, CHUNK, client);
         samples.push(began.elapsed());
     }
     samples.p50()
@@ -108,7 +108,7 @@ fn chunks(streams: &[[TcpStream; 2]]) -> f64 {
 /// Measures a plain disk sync like the one that the proxy makes before each request.
 fn sync(path: &Path) -> f64 {
     let (file, mut samples) = (File::create(path).expect("make a file"), Samples::default());
-    file.write_all_at(&[0; 32_768], 0).and_then(|()| file.sync_all()).expect("lay it out");
+    file.write_all_at(&[0; 32_768], 0).and_then(|()| file.sync_all()).expect("preallocate the file");
     for slot in 0..u64::from(STREAMS) {
         let began = Instant::now();
         file.write_all_at(&[1; 512], slot % 64 * 512).and_then(|()| file.sync_data()).expect("write a slot");
@@ -121,7 +121,7 @@ fn sync(path: &Path) -> f64 {
 #[must_use]
 pub fn overhead() -> Vec<Figure> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit of files");
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the open file limit");
     let (farm, provider) =
         (SessionFarm::start(Plan::default(), 1), TcpListener::bind("127.0.0.1:0").expect("listen"));
     let direct = format!("http://{}/v1", provider.local_addr().expect("its address"));
@@ -136,10 +136,10 @@ pub fn overhead() -> Vec<Figure> {
     let (before, chunk) = (cpu_time(proxy), chunks(&streams));
     let rate = f64::from(STREAMS * CHUNKS) / (cpu_time(proxy) - before).as_secs_f64();
     let stream_memory = (memory() - idle) / f64::from(STREAMS);
-    let kept = kept_alive(&url, &key, &provider) - kept_alive(&direct, &key, &provider);
+    let kept_alive_added = kept_alive(&url, &key, &provider) - kept_alive(&direct, &key, &provider);
     vec![
         Figure::new("proxy_first_byte_added_p50", first - first_direct, "ms", "< 0.5 ms"),
-        Figure::new("proxy_first_byte_kept_alive_added_p50", kept, "ms", "< 0.5 ms"),
+        Figure::new("proxy_first_byte_kept_alive_added_p50", kept_alive_added, "ms", "< 0.5 ms"),
         Figure::new(
             "proxy_disk_sync_p50",
             sync(&farm.path("sync")),

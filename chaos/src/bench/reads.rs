@@ -6,7 +6,7 @@ use crate::load::Span;
 
 const AIMS: Targets = Targets { rate: ">= 6x", p50: "", p99: "<= 0.5x" };
 
-/// Reads of 64 and 512 clients from the leader.
+/// Measures reads from the leader by 64 and 512 clients.
 #[must_use]
 pub fn linearizable(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();

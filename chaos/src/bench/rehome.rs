@@ -34,14 +34,14 @@ pub fn to_one_node(_: Effort) -> Vec<Figure> {
     let dropped = udp_drops().saturating_sub(drops);
     let dropped_at_nodes = at_nodes().saturating_sub(drops_at_nodes);
     let count = |drops: u64| f64::from(u32::try_from(drops).unwrap_or(u32::MAX));
-    let each = cpu.as_secs_f64() * 1e6 / count((AGENTS * MOVES) as u64);
+    let cpu_us_per_agent = cpu.as_secs_f64() * 1e6 / count((AGENTS * MOVES) as u64);
     let worst = times.iter().copied().fold(0.0, f64::max);
     vec![
         Figure::new("rehome_2000", median(times), "s", "<= 2.5 s"),
         Figure::new("rehome_2000_worst", worst, "s", ""),
         Figure::new("rehome_handshake_p99", handshakes.p99(), "ms", "<= 100 ms"),
         Figure::new("rehome_tries_in_vain", count(failed_attempts), "count", ""),
-        Figure::new("rehome_node_cpu", each, "us an agent", ""),
+        Figure::new("rehome_node_cpu", cpu_us_per_agent, "us an agent", ""),
         Figure::new("rehome_udp_drops", count(dropped), "count", "0"),
         Figure::new("rehome_udp_drops_of_nodes", count(dropped_at_nodes), "count", ""),
     ]
@@ -70,8 +70,8 @@ async fn moves(farm: &LocalFarm, followers: &[usize]) -> anyhow::Result<Moves> {
         let before = nodes_cpu(farm);
         swarm.set_settings(settings(at));
         let wanted = (at * AGENTS) as u64;
-        let all = |counters: &Counters| Counters::read(&counters.moved) >= wanted;
-        times.push(swarm.until("all agents to have moved", BOUND, all).await?.as_secs_f64());
+        let all_moved = |counters: &Counters| Counters::read(&counters.moved) >= wanted;
+        times.push(swarm.until("all agents to have moved", BOUND, all_moved).await?.as_secs_f64());
         cpu += nodes_cpu(farm).saturating_sub(before);
         let moved = std::mem::take(&mut *swarm.counters.moves.lock().unwrap_or_else(PoisonError::into_inner));
         moved.iter().for_each(|moved| handshakes.push(moved.handshake));

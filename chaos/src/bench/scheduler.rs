@@ -19,7 +19,7 @@ const FIGURES: [(&str, &str, &str); 9] = [
     ("scheduler_thousand_groups_memory", "MiB", "< 2,048 MiB"),
 ];
 
-/// Decisions a second over a long queue, and how long one decision takes alone.
+/// Measures placement decisions per second on a long queue, and the latency of a single decision.
 #[must_use]
 pub fn decisions() -> Vec<Figure> {
     let printed = ["decisions", "million", "million --group-per-launch"]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use stratavore_checkpoint::{Take, Vault};
+use stratavore_checkpoint::{CheckpointRequest, Vault};
 
 use crate::bench::Figure;
 use crate::bench::samples::Samples;
@@ -59,24 +59,29 @@ pub fn conversation() -> Vec<Figure> {
         farm.await_session(&name, "stored", |session| session["last_sentence"] == words.as_str());
         lines.push(began.elapsed());
     }
-    let ours = || {
-        let is_ours = |pid: &i32| {
+    let agent_kib = || {
+        let is_agent = |pid: &i32| {
             fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.ends_with("stratavore-agent"))
         };
         farm.processes()
             .iter()
             .map(|process| process.pid)
-            .filter(is_ours)
+            .filter(is_agent)
             .map(|pid| processes::memory_kib(pid).1)
             .sum::<u64>()
     };
-    let before = ours();
+    let before = agent_kib();
     (0..10).for_each(|_| drop(farm.turn(&farm.chat(&[]), "hello")));
     vec![
         Figure::new("session_line_durable_p50", lines.p50(), "ms", "< 1000 ms"),
         Figure::new("session_line_durable_p99", lines.p99(), "ms", "< 3000 ms"),
         Figure::new("session_move_p50", moves.p50(), "ms", "< 5000 ms"),
-        Figure::new("session_memory", ours().saturating_sub(before) as f64 / 10.0 / 1024.0, "MiB", "< 6 MiB"),
+        Figure::new(
+            "session_memory",
+            agent_kib().saturating_sub(before) as f64 / 10.0 / 1024.0,
+            "MiB",
+            "< 6 MiB",
+        ),
     ]
 }
 
@@ -132,7 +137,7 @@ pub fn first_checkpoint() -> Vec<Figure> {
         farm.laptop("git bundle create -q ../bundle --all");
         bundles.push(began.elapsed());
         let began = Instant::now();
-        let take = Take {
+        let request = CheckpointRequest {
             tree: &farm.work(),
             agent_dir: None,
             agent_files: &[],
@@ -141,7 +146,7 @@ pub fn first_checkpoint() -> Vec<Figure> {
             histories: &[],
             secrets: &[],
         };
-        Vault::open(&farm.path("vault")).and_then(|vault| vault.take(&take, &drop)).expect("a checkpoint");
+        Vault::open(&farm.path("vault")).and_then(|vault| vault.take(&request, &drop)).expect("a checkpoint");
         firsts.push(began.elapsed());
         farm.laptop("rm -rf ../bundle ../vault");
     }
@@ -172,7 +177,9 @@ pub fn search() -> Vec<Figure> {
         farm.cli(&["sessions", "import", "--no-files", &file.to_string_lossy()]).ok();
     }
     let search = |words: &str| farm.cli(&["sessions", "--search", words, "-o", "json"]).ok();
-    eventually_true("the index", TIMEOUT, || search("finally").items("SessionList").len() == 100);
+    eventually_true("all conversations to be indexed", TIMEOUT, || {
+        search("finally").items("SessionList").len() == 100
+    });
     let mut times = Samples::default();
     (0..200).for_each(|n| times.push(search(&(0..=n % 3).map(|_| word()).collect::<String>()).took));
     vec![Figure::new("search_million_lines_p95", times.percentile(0.95), "ms", "< 200 ms")]

@@ -36,7 +36,7 @@ const LABEL_BYTES: usize = VALUE_BYTES / LABELS.len() - 1;
 /// The time limit for set-up, which normally takes seconds.
 pub const SET_UP: Duration = Duration::from_secs(120);
 
-/// Repetitions of a short measurement; the median counts.
+/// Repetitions of a short measurement; the median is reported.
 pub const REPETITIONS: usize = 3;
 
 /// Returns how many connections the clients share. The numbers follow etcd's own benchmark.
@@ -62,13 +62,13 @@ impl OurCluster {
     /// Starts three nodes and creates [`KEYS`] hosts and projects.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// If the cluster does not start.
     #[must_use]
     pub fn start(runtime: &Runtime) -> Self {
         let farm = Plan::default().nodes(3).agents(0).start();
         let servers: Vec<String> = farm.nodes.iter().map(crate::farm::Node::join_server).collect();
         let context = farm.admin_context();
-        let made = async {
+        let create_keys = async {
             let joined = join::hosts(&context, &servers, "key", KEYS, 1).await?;
             let mut client = ProjectServiceClient::new(api::connect(&context).await?);
             for at in 0..KEYS {
@@ -76,8 +76,8 @@ impl OurCluster {
             }
             anyhow::Ok(joined.into_iter().map(|joined| joined.id).collect())
         };
-        let made = runtime.block_on(async { tokio::time::timeout(SET_UP, made).await });
-        let hosts = made.expect("keys in time").expect("make the keys");
+        let created = runtime.block_on(async { tokio::time::timeout(SET_UP, create_keys).await });
+        let hosts = created.expect("the keys to be created in time").expect("create the keys");
         Self { farm, hosts }
     }
 
@@ -91,7 +91,7 @@ impl OurCluster {
         self.farm.admin_context()
     }
 
-    /// Connections to the node at that position.
+    /// Opens `count` connections to the node with index `at`.
     ///
     /// # Panics
     /// When it cannot be reached.
@@ -102,7 +102,7 @@ impl OurCluster {
         (0..count).map(|_| dial().expect("connect to a node")).collect()
     }
 
-    /// Writing clients of the node at that position.
+    /// Creates clients that write to the node with index `at`.
     #[must_use]
     pub fn writers(&self, runtime: &Runtime, at: usize, clients: usize) -> Vec<LabelWriter> {
         let channels = self.channels(runtime, at, connections(clients));
@@ -113,7 +113,7 @@ impl OurCluster {
         (0..clients).map(writer).collect()
     }
 
-    /// Reading clients of the node at that position.
+    /// Creates clients that read from the node with index `at`.
     #[must_use]
     pub fn readers(&self, runtime: &Runtime, at: usize, clients: usize) -> Vec<ProjectReader> {
         let channels = self.channels(runtime, at, connections(clients));
@@ -271,14 +271,14 @@ fn etcd_channels(cluster: &EtcdCluster, runtime: &Runtime, at: usize, clients: u
     (0..connections(clients)).map(|_| dial()).collect()
 }
 
-/// Writing clients of the member at that position.
+/// Creates clients that write to the etcd member with index `at`.
 #[must_use]
 pub fn etcd_writers(cluster: &EtcdCluster, runtime: &Runtime, at: usize, clients: usize) -> Vec<EtcdWriter> {
     let channels = etcd_channels(cluster, runtime, at, clients);
     (0..clients).map(|n| EtcdWriter::new(channels[n % channels.len()].clone(), etcd_key(n % KEYS))).collect()
 }
 
-/// Reading clients of the member at that position.
+/// Creates clients that read from the etcd member with index `at`.
 #[must_use]
 pub fn etcd_readers(cluster: &EtcdCluster, runtime: &Runtime, at: usize, clients: usize) -> Vec<EtcdReader> {
     let channels = etcd_channels(cluster, runtime, at, clients);
@@ -298,8 +298,8 @@ impl Runs {
         let before = used();
         let load = runtime.block_on(closed_loop(clients, span));
         #[allow(clippy::cast_precision_loss)]
-        let each = used().saturating_sub(before).as_secs_f64() * 1e6 / load.done.max(1) as f64;
-        self.0.push((load, each));
+        let cpu_us = used().saturating_sub(before).as_secs_f64() * 1e6 / load.done.max(1) as f64;
+        self.0.push((load, cpu_us));
     }
 
     /// The median of one figure; `None` when nothing was run.
@@ -311,7 +311,7 @@ impl Runs {
     /// The median of the servers' processor time for one command, in microseconds.
     #[must_use]
     pub fn cpu(&self) -> Option<f64> {
-        (!self.0.is_empty()).then(|| median(self.0.iter().map(|(_, each)| *each)))
+        (!self.0.is_empty()).then(|| median(self.0.iter().map(|(_, cpu_us)| *cpu_us)))
     }
 }
 
@@ -328,21 +328,21 @@ pub struct Targets {
 
 /// Figures of both sides under one name, and their ratios.
 #[must_use]
-pub fn compared(name: &str, ours: &Runs, etcd: &Runs, aims: Targets) -> Vec<Figure> {
+pub fn compared(name: &str, ours: &Runs, etcd: &Runs, targets: Targets) -> Vec<Figure> {
     type Of = fn(&Runs) -> Option<f64>;
     let parts: [(&str, &str, Of, &str); 4] = [
-        ("rate", "1/s", |runs| runs.median_of(|load| load.rate), aims.rate),
-        ("p50", "ms", |runs| runs.median_of(|load| load.p50), aims.p50),
-        ("p99", "ms", |runs| runs.median_of(|load| load.p99), aims.p99),
+        ("rate", "1/s", |runs| runs.median_of(|load| load.rate), targets.rate),
+        ("p50", "ms", |runs| runs.median_of(|load| load.p50), targets.p50),
+        ("p99", "ms", |runs| runs.median_of(|load| load.p99), targets.p99),
         ("cpu", "us", Runs::cpu, ""),
     ];
     let mut figures = Vec::new();
-    for (part, unit, of, aim) in parts {
-        let (mine, theirs) = (of(ours), of(etcd));
+    for (part, unit, value_of, target) in parts {
+        let (mine, theirs) = (value_of(ours), value_of(etcd));
         figures.extend(mine.map(|value| Figure::new(format!("{name}_{part}"), value, unit, "")));
         figures.extend(theirs.map(|value| Figure::new(format!("peer_etcd_{name}_{part}"), value, unit, "")));
         if let (Some(mine), Some(theirs)) = (mine, theirs.filter(|theirs| *theirs > 0.0)) {
-            figures.push(Figure::new(format!("{name}_{part}_vs_etcd"), mine / theirs, "ratio", aim));
+            figures.push(Figure::new(format!("{name}_{part}_vs_etcd"), mine / theirs, "ratio", target));
         }
     }
     figures

@@ -11,7 +11,7 @@ const WAITING: u32 = 1_000_000;
 /// Runners per request: as many as a request allows.
 const BATCH: u32 = 1000;
 
-/// The most resident memory that the node has had.
+/// The node's peak resident memory.
 fn peak_mib(farm: &LocalFarm) -> f64 {
     let pid = farm.node_pids()[0];
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();

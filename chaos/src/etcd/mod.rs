@@ -23,7 +23,7 @@ use wire::EtcdClient;
 
 const MEMBERS: usize = 3;
 
-/// A member on this machine answers at once or not at all.
+/// Short, because a local connection either succeeds immediately or never.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for querying a member's state.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ impl EtcdCluster {
     /// Starts all members and waits for a leader. If etcd is not installed, prints a note and returns `None`.
     ///
     /// # Panics
-    /// When no leader is there within a minute.
+    /// When no leader is elected within a minute.
     #[must_use]
     pub fn start(runtime: &tokio::runtime::Runtime) -> Option<Self> {
         if !Self::is_installed() {
@@ -90,7 +90,7 @@ impl EtcdCluster {
         Some(cluster)
     }
 
-    /// Starts a member, the first time or again with its data.
+    /// Starts a member, or restarts it with its existing data.
     pub fn spawn(&mut self, at: usize) {
         let url = |port: u16| format!("https://127.0.0.1:{port}");
         let name = |at: usize| format!("e{at}");
@@ -98,7 +98,7 @@ impl EtcdCluster {
         let all: Vec<String> = self.members.iter().enumerate().map(peer).collect();
         let Ports { grpc, raft, .. } = self.members[at].ports;
         let mut command = Command::new("etcd");
-        // Inherits nothing from the caller except the program's location, since etcd also reads flags from variables.
+        // Inherit only PATH, since etcd also reads flags from environment variables.
         command
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
@@ -129,7 +129,7 @@ impl EtcdCluster {
         self.directory.path().join(format!("e{at}"))
     }
 
-    /// SIGKILL to a member.
+    /// Sends SIGKILL to a member.
     ///
     /// # Panics
     /// When it was not started.
@@ -137,7 +137,7 @@ impl EtcdCluster {
         self.members[at].process.as_mut().expect("a started member").kill9();
     }
 
-    /// How many members.
+    /// The number of members.
     #[must_use]
     pub fn len(&self) -> usize {
         self.members.len()
@@ -155,23 +155,23 @@ impl EtcdCluster {
         self.pids().into_iter().map(|pid| processes::memory_kib(pid).0).collect()
     }
 
-    /// Process ids of the members that run.
+    /// Process ids of the members that have been started.
     #[must_use]
     pub fn pids(&self) -> Vec<i32> {
         self.members.iter().filter_map(|member| member.process.as_ref().map(Spawned::pid)).collect()
     }
 
-    /// An open connection to a member.
+    /// Opens a connection to a member.
     ///
     /// # Errors
-    /// Nobody listens there.
+    /// The connection fails.
     ///
     /// # Panics
-    /// Never: its own certificate is good.
+    /// Never: the certificate that the cluster generated is valid.
     pub async fn connect(&self, at: usize) -> Result<Channel, tonic::transport::Error> {
         let address = format!("127.0.0.1:{}", self.members[at].ports.grpc);
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(CONNECT_TIMEOUT);
-        let connector = TlsConnector::from(tls::grpc_client(&self.credentials).expect("a good certificate"));
+        let connector = TlsConnector::from(tls::grpc_client(&self.credentials).expect("a valid certificate"));
         // Connect as Stratavore's clients do, so that the load generator costs the same for both systems.
         let dial = tower::service_fn(move |_: http::Uri| {
             let (address, connector) = (address.clone(), connector.clone());
@@ -186,11 +186,11 @@ impl EtcdCluster {
     }
 
     async fn status(&self, at: usize) -> Result<(u64, u64), String> {
-        let asked = async {
+        let query = async {
             let channel = self.connect(at).await.map_err(|error| error.to_string())?;
             EtcdClient::new(channel).status().await.map_err(|status| status.to_string())
         };
-        tokio::time::timeout(STATUS_TIMEOUT, asked).await.map_err(|_| "no answer".to_owned())?
+        tokio::time::timeout(STATUS_TIMEOUT, query).await.map_err(|_| "no answer".to_owned())?
     }
 
     /// Waits for a member that reports itself as the leader, and returns its index.

@@ -63,7 +63,7 @@ pub struct StatusResponse {
     /// Identifies the responding member.
     #[prost(message, optional, tag = "1")]
     pub header: Option<Header>,
-    /// Member that leads; 0 = none.
+    /// The leader's member id; 0 = none.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
 }
@@ -71,7 +71,7 @@ pub struct StatusResponse {
 /// `etcdserverpb.ResponseHeader`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Header {
-    /// The member that answers.
+    /// The id of the responding member.
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
 }
@@ -129,7 +129,7 @@ impl EtcdClient {
         self.call("/etcdserverpb.KV/Range", RangeRequest { key, ..Default::default() }).await
     }
 
-    /// All keys that begin with `prefix`, linearizably, without values.
+    /// Lists all keys that begin with `prefix`, without values. The read is linearizable.
     ///
     /// # Errors
     /// The server's status.
@@ -143,7 +143,7 @@ impl EtcdClient {
         Ok(found.kvs.into_iter().map(|kv| kv.key).collect())
     }
 
-    /// The member that answers, and the member it considers the leader (0 = none).
+    /// Returns the ids of the responding member and of the member it considers the leader (0 = none).
     ///
     /// # Errors
     /// The server's status.

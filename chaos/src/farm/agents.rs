@@ -16,7 +16,7 @@ impl LocalFarm {
     /// Creates a join token for `role`, writes it to a file and returns the file's path.
     ///
     /// # Panics
-    /// When none is made.
+    /// When the command fails or prints no token.
     #[must_use]
     #[track_caller]
     pub fn token(&self, role: &str, more: &[&str]) -> PathBuf {
@@ -44,7 +44,7 @@ impl LocalFarm {
         run(command.arg("--token-file").arg(token).args(more))
     }
 
-    /// Joins one more host and remembers its agent.
+    /// Joins another host and adds its agent to [`Self::agents`] without starting it.
     ///
     /// # Panics
     /// When joining fails.
@@ -95,7 +95,7 @@ impl LocalFarm {
         self.agents[at].process = Some(process);
     }
 
-    /// SIGKILL to an agent.
+    /// Sends SIGKILL to an agent.
     ///
     /// # Panics
     /// When it was not started.
@@ -103,7 +103,7 @@ impl LocalFarm {
         self.agents[at].process.as_mut().expect("a started agent").kill9();
     }
 
-    /// SIGSTOP to an agent.
+    /// Sends SIGSTOP to an agent.
     ///
     /// # Panics
     /// When it was not started.
@@ -111,7 +111,7 @@ impl LocalFarm {
         self.agents[at].process.as_ref().expect("a started agent").signal(Signal::STOP);
     }
 
-    /// SIGCONT to an agent.
+    /// Sends SIGCONT to an agent.
     ///
     /// # Panics
     /// When it was not started.
@@ -119,7 +119,7 @@ impl LocalFarm {
         self.agents[at].process.as_ref().expect("a started agent").signal(Signal::CONT);
     }
 
-    /// Cuts a host off from everything, until [`Self::heal_host`].
+    /// Disconnects a host from the network until [`Self::heal_host`].
     ///
     /// # Panics
     /// When the farm has no network.

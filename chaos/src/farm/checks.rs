@@ -16,7 +16,7 @@ impl LocalFarm {
         self.cli_until_ok(&["runners", "--all", "-o", "json"]).items("RunnerList")
     }
 
-    /// One runner by id.
+    /// Returns the runner with this id.
     ///
     /// # Panics
     /// When it is not listed.
@@ -30,7 +30,7 @@ impl LocalFarm {
     /// Waits until a runner is in `state`, and returns the runner.
     ///
     /// # Panics
-    /// When it is not within a minute.
+    /// When it does not reach that state within a minute.
     #[track_caller]
     pub fn await_runner(&self, id: &str, state: &str) -> Value {
         self.await_runner_that(id, &format!("to be {state}"), |r| r["state"] == state)

@@ -12,7 +12,7 @@ use crate::terminal::Terminal;
 use super::LocalFarm;
 
 impl LocalFarm {
-    /// `stratavore --context ADMIN …`, with every node as an endpoint.
+    /// Builds the command `stratavore --context ADMIN …`, with every node as an endpoint.
     #[must_use]
     pub fn cli_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.cli_command_as(&self.admin_context(), &[]);
@@ -23,7 +23,7 @@ impl LocalFarm {
         command
     }
 
-    /// `stratavore --context FILE …`.
+    /// Builds the command `stratavore --context FILE …`.
     #[must_use]
     pub fn cli_command_as(&self, context: &Path, arguments: &[&str]) -> Command {
         let mut command = self.command(&self.binaries.cli());
@@ -31,7 +31,7 @@ impl LocalFarm {
         command
     }
 
-    /// `stratavore …` with whatever context is current.
+    /// Builds the command `stratavore …` without `--context`, so that it uses the current context.
     #[must_use]
     pub fn bare_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.command(&self.binaries.cli());
@@ -39,14 +39,14 @@ impl LocalFarm {
         command
     }
 
-    /// Runs the command line as the administrator.
+    /// Runs the CLI as the administrator.
     #[must_use]
     #[track_caller]
     pub fn cli(&self, arguments: &[&str]) -> Ran {
         run(&mut self.cli_command(arguments))
     }
 
-    /// Runs the command line with whatever context is current.
+    /// Runs the CLI without `--context`, so that it uses the current context.
     #[must_use]
     #[track_caller]
     pub fn bare(&self, arguments: &[&str]) -> Ran {
@@ -62,7 +62,7 @@ impl LocalFarm {
         self.bare(&[&["up"], &flags[..], more].concat())
     }
 
-    /// Runs the command line on a terminal of that size.
+    /// Runs the CLI on a terminal of that size.
     #[must_use]
     pub fn terminal(&self, arguments: &[&str], rows: u16, cols: u16) -> Terminal {
         Terminal::start(&self.binaries.probe(), &self.cli_command(arguments), rows, cols)

@@ -16,7 +16,7 @@ impl LocalFarm {
         self.nodes.iter().map(super::Node::endpoint).collect::<Vec<_>>().join(",")
     }
 
-    /// Runs the command line as the administrator, with node `at` as its only endpoint.
+    /// Runs the CLI as the administrator, with node `at` as its only endpoint.
     #[must_use]
     #[track_caller]
     pub fn cli_through(&self, at: usize, arguments: &[&str]) -> Ran {
@@ -30,11 +30,11 @@ impl LocalFarm {
         self.nodes.iter().position(|node| shown["address"] == node.endpoint().as_str())
     }
 
-    /// The nodes as `cluster status` through any node shows them, in the order of [`LocalFarm::nodes`]; removed ones
-    /// are left out.
+    /// Runs `cluster status` against any node, and returns each node's position in [`LocalFarm::nodes`] and its status.
+    /// Removed nodes are left out.
     ///
     /// # Errors
-    /// The command failed; what it said.
+    /// The command's output, if it failed.
     pub fn node_statuses(&self) -> Result<Vec<(usize, Value)>, String> {
         let ran = self.cli(&["cluster", "status", "-o", "json"]);
         if ran.code != Some(0) {
@@ -44,7 +44,7 @@ impl LocalFarm {
         Ok(items.into_iter().filter_map(|node| Some((self.position(&node)?, node))).collect())
     }
 
-    /// The id of node `at`, as commands take it.
+    /// The id of node `at`, for use as a CLI argument.
     ///
     /// # Panics
     /// When it is not shown within a minute.
@@ -58,10 +58,10 @@ impl LocalFarm {
         })
     }
 
-    /// One node as `cluster status` through node `through` shows it.
+    /// Runs `cluster status` against node `through`, and returns the status of node `at`.
     ///
     /// # Errors
-    /// The command failed or does not list it; what it said.
+    /// The command's output, if it failed or does not list the node.
     pub fn node_as_shown(&self, at: usize, through: usize) -> Result<Value, String> {
         let ran = self.cli_through(through, &["cluster", "status", "-o", "json"]);
         if ran.code != Some(0) {
@@ -105,33 +105,33 @@ impl LocalFarm {
     /// Waits for a reachable leader and returns its position.
     ///
     /// # Panics
-    /// When none does within a minute.
+    /// When there is none within a minute.
     #[must_use]
     #[track_caller]
     pub fn leader(&self) -> usize {
-        self.leader_that("that answers", |_| true)
+        self.leader_that("that is reachable", |_| true)
     }
 
     /// Waits for a reachable leader other than `old` and returns its position.
     ///
     /// # Panics
-    /// When none does within a minute.
+    /// When there is none within a minute.
     #[track_caller]
     pub fn await_another_leader(&self, old: usize) -> usize {
         self.leader_that(&format!("other than {old}"), |at| at != old)
     }
 
     #[track_caller]
-    fn leader_that(&self, what: &str, is_right: impl Fn(usize) -> bool) -> usize {
+    fn leader_that(&self, what: &str, is_wanted: impl Fn(usize) -> bool) -> usize {
         eventually(&format!("a leader {what}"), SOON, || {
             let nodes = self.node_statuses()?;
             let leads = |node: &Value| node["role"] == "leader" && node["reachable"] == true;
-            let leader = nodes.iter().find(|(at, node)| leads(node) && is_right(*at));
+            let leader = nodes.iter().find(|(at, node)| leads(node) && is_wanted(*at));
             leader.map(|(at, _)| *at).ok_or_else(|| format!("{nodes:?}"))
         })
     }
 
-    /// Position of a node that runs, is a voter and does not lead.
+    /// Waits for a reachable follower and returns its position.
     ///
     /// # Panics
     /// When there is none within a minute.
@@ -146,18 +146,18 @@ impl LocalFarm {
         })
     }
 
-    /// Waits until exactly `wanted` nodes are voters and all of them answer.
+    /// Waits until exactly `wanted` nodes are voters and all of them are reachable.
     ///
     /// # Panics
-    /// When it is not so within two minutes.
+    /// When that does not happen within two minutes.
     #[track_caller]
     pub fn await_voters(&self, wanted: usize) {
-        eventually(&format!("{wanted} voters that answer"), 2 * SOON, || {
+        eventually(&format!("{wanted} reachable voters"), 2 * SOON, || {
             let nodes = self.node_statuses()?;
             let voters: Vec<&Value> =
                 nodes.iter().map(|(_, node)| node).filter(|node| node["voter"] == true).collect();
-            let all_answer = voters.iter().all(|node| node["reachable"] == true);
-            if voters.len() == wanted && all_answer { Ok(()) } else { Err(format!("{nodes:?}")) }
+            let all_reachable = voters.iter().all(|node| node["reachable"] == true);
+            if voters.len() == wanted && all_reachable { Ok(()) } else { Err(format!("{nodes:?}")) }
         });
     }
 }

@@ -15,7 +15,7 @@ impl LocalFarm {
     /// and 10,001, and creates an event.
     ///
     /// # Panics
-    /// When one is refused.
+    /// When a request fails.
     #[track_caller]
     pub fn write_entries(&self, mut enough: impl FnMut() -> bool) {
         let runtime = api::runtime();
@@ -23,7 +23,7 @@ impl LocalFarm {
         let client = ProjectServiceClient::new(channel);
         let mut number = 0;
         while !enough() {
-            let set = (0..CONCURRENT_CALLS).map(|_| {
+            let calls = (0..CONCURRENT_CALLS).map(|_| {
                 number += 1;
                 let request_id = uuid::Uuid::now_v7().to_string();
                 let max_runners = 10_000 + number % 2;
@@ -36,8 +36,8 @@ impl LocalFarm {
                 let mut client = client.clone();
                 runtime.spawn(async move { client.set_quota(request).await })
             });
-            for written in set.collect::<Vec<_>>() {
-                runtime.block_on(written).expect("a call").expect("a written entry");
+            for call in calls.collect::<Vec<_>>() {
+                runtime.block_on(call).expect("join the task").expect("set the quota");
             }
         }
     }

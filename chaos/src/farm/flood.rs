@@ -11,13 +11,13 @@ use crate::survival;
 
 use super::LocalFarm;
 
-/// The runner's exit code: none that a shell or a signal makes by accident.
+/// The runner's exit code, chosen so that no shell error or signal produces it by accident.
 const EXIT_CODE: u8 = 42;
 
 /// A runner that starts writing numbered lines when the file `go` appears, and exits when the file `stop` appears.
 #[derive(Debug)]
 pub struct Flood {
-    /// Its id.
+    /// The runner's id.
     pub runner: String,
     /// Process id of its command.
     pub pid: i32,
@@ -26,7 +26,7 @@ pub struct Flood {
 }
 
 impl Flood {
-    /// Launches one in `project` (which must exist) with the given flags; it waits until [`Self::go`].
+    /// Launches the runner in `project` (which must exist) with the given flags. It writes no lines until [`Self::go`].
     #[must_use]
     #[track_caller]
     pub fn start(farm: &LocalFarm, project: &str, flags: &[&str], lines_per_second: u32) -> Self {
@@ -45,7 +45,7 @@ impl Flood {
     /// Tells the runner to start writing.
     ///
     /// # Panics
-    /// When the file cannot be made.
+    /// When the file cannot be created.
     pub fn go(&self) {
         fs::write(&self.go, "").expect("let the runner start");
     }
@@ -54,7 +54,7 @@ impl Flood {
     /// in its log.
     ///
     /// # Panics
-    /// When it ended otherwise, or a line is lost or doubled.
+    /// When it ended in another way, or a line is lost or duplicated.
     #[track_caller]
     pub fn end(&self, farm: &LocalFarm) {
         assert!(crate::processes::is_alive(self.pid), "the runner's process has died");
@@ -88,14 +88,14 @@ impl Viewer {
         let child = farm
             .cli_command_as(&farm.admin_context(), &arguments)
             .stdin(Stdio::null())
-            .stdout(File::create(&seen).expect("a file for the output"))
-            .stderr(File::create(&stderr_log).expect("a file for the talk"))
+            .stdout(File::create(&seen).expect("create the stdout file"))
+            .stderr(File::create(&stderr_log).expect("create the stderr file"))
             .spawn()
             .expect("start a viewer");
         Self { child, seen, stderr_log }
     }
 
-    /// What has arrived so far.
+    /// Returns the output received so far.
     #[must_use]
     pub fn seen(&self) -> Vec<u8> {
         fs::read(&self.seen).unwrap_or_default()
@@ -104,7 +104,7 @@ impl Viewer {
     /// Waits until `bytes` more bytes have arrived.
     ///
     /// # Panics
-    /// When nothing does within a minute.
+    /// When they do not arrive within a minute.
     #[track_caller]
     pub fn sees_more(&self, bytes: usize) {
         let wanted = self.seen().len() + bytes;
@@ -121,14 +121,14 @@ impl Viewer {
     /// After the runner has ended: waits until the viewer exits, and checks that it saw every line once.
     ///
     /// # Panics
-    /// When a line is lost or doubled, or the viewer stays.
+    /// When a line is lost or duplicated, or the viewer does not exit.
     #[track_caller]
     pub fn saw_everything(mut self) {
         eventually("the viewer to see the total", SOON, || {
             let seen = self.seen();
             total(&seen).ok_or_else(|| format!("{} bytes; {}", seen.len(), self.stderr_log()))
         });
-        eventually_true("the viewer to end", SOON, || {
+        eventually_true("the viewer to exit", SOON, || {
             self.child.try_wait().is_ok_and(|ended| ended.is_some())
         });
         assert_whole(&self.seen());

@@ -12,11 +12,11 @@ use crate::survival;
 use super::LocalFarm;
 use super::commands::text;
 
-/// Pause after a refusal: with every node dead, the next refusal comes just as fast.
+/// The pause after a failed launch, which avoids a busy loop while all nodes are down.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// In the short form, pauses after an acknowledged launch for this many times as long as it took, since the rest of the test needs the
-/// processors too.
+/// In the short form, the pause after an acknowledged launch is this many times the launch's duration, which leaves CPU
+/// for the rest of the test.
 const PAUSE_FACTOR: u32 = 4;
 
 /// Launches runners until `enough` is set, and returns the ids of the acknowledged ones.
@@ -54,7 +54,7 @@ impl LocalFarm {
     /// Runs `change` while launching runners in project `demo`, and returns the ids of the acknowledged ones.
     ///
     /// # Panics
-    /// When `change` does.
+    /// When `change` panics.
     #[must_use]
     pub fn under_launches(&mut self, change: impl FnOnce(&mut Self)) -> BTreeSet<String> {
         let enough = AtomicBool::new(false);
@@ -86,19 +86,19 @@ impl LocalFarm {
     /// Checks that all acknowledged launches are listed and have run.
     ///
     /// # Panics
-    /// When there are hardly any, one is lost, or one has not run within a minute.
+    /// When there are fewer than four, one is lost, or one has not run within a minute.
     #[track_caller]
     pub fn all_ran(&self, acknowledged: &BTreeSet<String>) {
-        assert!(acknowledged.len() > 3, "hardly anything was launched: {acknowledged:?}");
+        assert!(acknowledged.len() > 3, "too few launches were acknowledged: {acknowledged:?}");
         eventually("every launch to have run", SOON, || {
             let runners = self.runners();
             let known: BTreeSet<String> = runners.iter().map(|runner| text(runner, "id")).collect();
             let missing: Vec<_> = acknowledged.difference(&known).collect();
             assert!(missing.is_empty(), "acknowledged launches are lost: {missing:?}");
-            let waits = |runner: &serde_json::Value| {
+            let is_unfinished = |runner: &serde_json::Value| {
                 runner["state"] != "terminated" && acknowledged.contains(&text(runner, "id"))
             };
-            runners.into_iter().find(waits).map_or(Ok(()), Err)
+            runners.into_iter().find(is_unfinished).map_or(Ok(()), Err)
         });
     }
 }

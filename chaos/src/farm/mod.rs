@@ -61,7 +61,7 @@ impl Agent {
     }
 }
 
-/// A cluster of real processes; everything of it is killed when it is dropped.
+/// A cluster of real processes. Dropping it kills them all.
 #[derive(Debug)]
 pub struct LocalFarm {
     binaries: Binaries,
@@ -180,7 +180,7 @@ impl LocalFarm {
     /// Like [`Self::command`], but runs in the network namespace named `place`, if given.
     ///
     /// # Panics
-    /// When there is such a place but no network.
+    /// When `place` is given but the farm has no network.
     #[must_use]
     pub fn command_at(&self, place: Option<&str>, program: &Path) -> Command {
         let home = self.path("home");
@@ -238,17 +238,17 @@ impl LocalFarm {
     /// Waits until no process of this farm is left.
     ///
     /// # Panics
-    /// When one is left after a minute; names them.
+    /// When any are left after a minute. The message lists them.
     #[track_caller]
     pub fn leaves_no_process(&self) {
-        eventually("no process of the farm", SOON, || {
+        eventually("all of the farm's processes to exit", SOON, || {
             let left: Vec<String> =
                 self.processes().iter().map(|p| format!("{} {}", p.pid, p.arguments.join(" "))).collect();
             if left.is_empty() { Ok(()) } else { Err(left.join("\n")) }
         });
     }
 
-    /// Kills everything of this farm at once: nodes, agents, and what they run.
+    /// Simulates a power failure by killing the farm's nodes, its agents and everything they run.
     pub fn cut_power(&mut self) {
         let nodes = self.nodes.iter_mut().filter_map(|node| node.process.as_mut());
         let agents = self.agents.iter_mut().filter_map(|agent| agent.process.as_mut());
@@ -256,7 +256,7 @@ impl LocalFarm {
         self.tags().iter().for_each(|tag| processes::kill_family_of(tag));
     }
 
-    /// Paths of all log files: those of directly started programs and those that `up` keeps.
+    /// Paths of all log files: those of directly started programs and those that `stratavore up` writes.
     fn logs(&self) -> Vec<PathBuf> {
         let places = [self.path("logs"), self.path("home").join(".local/state/stratavore/local/logs")];
         let entries = places.iter().filter_map(|p| std::fs::read_dir(p).ok()).flatten().flatten();
@@ -302,6 +302,6 @@ impl Drop for LocalFarm {
         }
         let panics = self.panics();
         self.cut_power();
-        assert!(failing || panics.is_empty(), "a program of the product panicked: {panics:?}");
+        assert!(failing || panics.is_empty(), "a Stratavore program panicked: {panics:?}");
     }
 }

@@ -17,7 +17,7 @@ use crate::wall_clock;
 
 use super::LocalFarm;
 
-/// A port on this machine answers at once or not at all.
+/// Short, because a local connection either succeeds immediately or never.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One node of a farm.
@@ -77,20 +77,20 @@ impl Node {
         format!("{}:{}", self.address, self.ports.join)
     }
 
-    /// Whether its process runs (a frozen one does).
+    /// Whether its process is alive. A process stopped with SIGSTOP counts as alive.
     pub fn is_running(&mut self) -> bool {
         self.process.as_mut().is_some_and(|process| process.ended().is_none())
     }
 }
 
 impl LocalFarm {
-    /// Process ids of the nodes that run.
+    /// Process ids of the nodes that have been started.
     #[must_use]
     pub fn node_pids(&self) -> Vec<i32> {
         self.nodes.iter().filter_map(|node| node.process.as_ref().map(Spawned::pid)).collect()
     }
 
-    /// `stratavored init` with the first node's ports.
+    /// Runs `stratavored init` with the first node's ports.
     ///
     /// # Panics
     /// When it fails.
@@ -104,7 +104,7 @@ impl LocalFarm {
             .expect("copy the admin's context");
     }
 
-    /// `stratavored WHAT --data-dir …` of node `at`, with the farm's configuration.
+    /// Builds the command `stratavored WHAT --data-dir …` for node `at`, with the farm's configuration.
     #[must_use]
     pub fn node_command(&self, at: usize, what: &str) -> Command {
         let node = &self.nodes[at];
@@ -168,7 +168,7 @@ impl LocalFarm {
         run(command.arg("--advertise").arg(node.address.to_string()).args(node.ports.flags()))
     }
 
-    /// Join addresses of all nodes that run.
+    /// The join addresses of all running nodes, separated by commas.
     #[must_use]
     pub fn join_servers(&mut self) -> String {
         let running = self.nodes.iter_mut().filter_map(|node| node.is_running().then(|| node.join_server()));
@@ -211,7 +211,7 @@ impl LocalFarm {
         self.nodes[at].process = Some(Spawned::start(&name, &mut command, &self.path(&log)));
     }
 
-    /// Waits until the first node serves.
+    /// Waits until the first node serves requests.
     ///
     /// # Panics
     /// When the node exits or does not become ready; shows its log.
@@ -261,7 +261,7 @@ impl LocalFarm {
         run(&mut self.node_command(at, "run"))
     }
 
-    /// SIGKILL to the first node.
+    /// Sends SIGKILL to the first node.
     ///
     /// # Panics
     /// When none was started.
@@ -269,7 +269,7 @@ impl LocalFarm {
         self.kill_node_at(0);
     }
 
-    /// SIGKILL to node `at`.
+    /// Sends SIGKILL to node `at`.
     ///
     /// # Panics
     /// When it was not started.
@@ -280,7 +280,7 @@ impl LocalFarm {
     /// Sends SIGTERM to node `at` and waits for it to exit.
     ///
     /// # Panics
-    /// When it was not started, or does not end well.
+    /// When it was not started, or does not exit successfully.
     #[track_caller]
     pub fn stop_node_at(&mut self, at: usize) {
         let status = self.nodes[at].process.as_mut().expect("a started node").stop();
@@ -295,7 +295,7 @@ impl LocalFarm {
         self.nodes[at].process.as_ref().expect("a started node").signal(Signal::STOP);
     }
 
-    /// SIGCONT to node `at`.
+    /// Sends SIGCONT to node `at`.
     ///
     /// # Panics
     /// When it was not started.

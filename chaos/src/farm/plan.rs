@@ -55,28 +55,28 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// Slots of every host.
+    /// Sets the number of slots on each host.
     #[must_use]
     pub fn slots(mut self, slots: u32) -> Self {
         self.slots = slots;
         self
     }
 
-    /// A label `key=value` of every host.
+    /// Adds a label `key=value` to every host.
     #[must_use]
     pub fn label(mut self, label: &str) -> Self {
         self.labels.push(label.to_owned());
         self
     }
 
-    /// How many agents (0 or more).
+    /// Sets the number of agents (0 or more).
     #[must_use]
     pub fn agents(mut self, agents: usize) -> Self {
         self.agents = agents;
         self
     }
 
-    /// How many nodes (1, 3 or 5).
+    /// Sets the number of nodes (1, 3 or 5).
     #[must_use]
     pub fn nodes(mut self, nodes: usize) -> Self {
         self.nodes = nodes;
@@ -90,21 +90,21 @@ impl Plan {
         self
     }
 
-    /// Keeps fewer log entries than the default (at least 1000), so that a node's absence can outlast them.
+    /// Keeps fewer log entries than the default (at least 1000), so that a stopped node soon falls behind the kept log.
     #[must_use]
     pub fn kept_log_entries(mut self, entries: u64) -> Self {
         self.kept_log_entries = Some(entries);
         self
     }
 
-    /// Programs of another release.
+    /// Uses the programs of another release.
     #[must_use]
     pub fn programs(mut self, programs: &Binaries) -> Self {
         self.programs = Some(programs.clone());
         self
     }
 
-    /// More sections of the nodes' configuration file.
+    /// Appends YAML sections to the nodes' configuration file.
     #[must_use]
     pub fn configured(mut self, sections: &str) -> Self {
         self.more.push_str(sections);

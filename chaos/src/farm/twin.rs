@@ -42,7 +42,7 @@ impl LocalFarm {
 }
 
 impl Twin {
-    /// The administrator's command line, with this copy as its only endpoint.
+    /// Runs the CLI as the administrator, with this copy as its only endpoint.
     #[must_use]
     #[track_caller]
     pub fn cli(&self, farm: &LocalFarm, arguments: &[&str]) -> Ran {

@@ -60,13 +60,15 @@ impl Ntfy {
         let shared = topics.clone();
         let url = server::start(move |request, stream| {
             let message = request.json();
-            let is_known = request.headers.get("authorization") == Some(&format!("Bearer {}", Self::TOKEN));
-            let fits = message["message"].as_str().is_some_and(|text| text.len() <= 4096)
+            let has_token = request.headers.get("authorization") == Some(&format!("Bearer {}", Self::TOKEN));
+            let within_limits = message["message"].as_str().is_some_and(|text| text.len() <= 4096)
                 && message["actions"].as_array().map_or(0, Vec::len) <= 3;
             match (request.path.as_str(), request.path.strip_prefix("/farm-answers/json?since=")) {
-                _ if !is_known => return respond(stream, 403, "", "{}"),
+                _ if !has_token => return respond(stream, 403, "", "{}"),
                 (_, Some(since)) => return subscription(&shared, since, stream),
-                ("/", _) if fits && message["topic"] == "farm" => shared.lock().published.push(message),
+                ("/", _) if within_limits && message["topic"] == "farm" => {
+                    shared.lock().published.push(message)
+                }
                 _ => return respond(stream, 400, "", "{}"),
             }
             respond(stream, 200, "", "{}");

@@ -17,7 +17,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Null when the body is no JSON.
+    /// Null when the body is not JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_default()
@@ -40,7 +40,7 @@ impl Request {
 /// Passes each connection to `serve`; returns the port.
 pub(super) fn accept(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("listen on loopback");
-    let (port, serve) = (listener.local_addr().expect("its address").port(), Arc::new(serve));
+    let (port, serve) = (listener.local_addr().expect("the listener's address").port(), Arc::new(serve));
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let serve = Arc::clone(&serve);

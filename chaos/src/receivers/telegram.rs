@@ -11,8 +11,9 @@ use crate::eventually::{SOON, eventually};
 
 #[derive(Debug, Default)]
 struct Bot {
+    /// If set, every request fails with status 502.
     is_away: bool,
-    /// It ignores confirmations, and so repeats every update.
+    /// If set, the server ignores confirmations, and so repeats every update.
     repeats: bool,
     messages: Vec<Value>,
     updates: Vec<Value>,
@@ -23,16 +24,16 @@ struct Bot {
 
 impl Bot {
     fn send(&mut self, mut message: Value) -> Option<Value> {
-        let units = message["text"].as_str()?.encode_utf16().count() as u64;
+        let utf16_len = message["text"].as_str()?.encode_utf16().count() as u64;
         let mut entities = message["entities"].as_array().into_iter().flatten();
-        let fits = |entity: &Value| {
+        let in_bounds = |entity: &Value| {
             entity["offset"]
                 .as_u64()
                 .zip(entity["length"].as_u64())
-                .is_some_and(|(at, length)| length > 0 && at + length <= units)
+                .is_some_and(|(at, length)| length > 0 && at + length <= utf16_len)
         };
         let is_short = |button: &Value| button["callback_data"].as_str().is_some_and(|data| data.len() <= 64);
-        if units > 4096 || !entities.all(fits) || !buttons(&message).all(is_short) {
+        if utf16_len > 4096 || !entities.all(in_bounds) || !buttons(&message).all(is_short) {
             return None;
         }
         let chat: i64 = message["chat_id"].to_string().trim_matches('"').parse().ok()?;
@@ -138,10 +139,10 @@ impl Telegram {
     fn await_message(&self, words: &str, condition: impl Fn(&Value) -> bool) -> Value {
         eventually(&format!("a Telegram message with {words:?}"), SOON * 3, || {
             let messages = self.messages();
-            let fits = |message: &&Value| {
+            let is_match = |message: &&Value| {
                 message["text"].as_str().is_some_and(|text| text.contains(words)) && condition(message)
             };
-            messages.iter().find(fits).cloned().ok_or_else(|| format!("{messages:#?}"))
+            messages.iter().find(is_match).cloned().ok_or_else(|| format!("{messages:#?}"))
         })
     }
 
@@ -172,7 +173,7 @@ impl Telegram {
         id.to_string()
     }
 
-    /// Writes in the chat of a message, as a reply to it.
+    /// Simulates a user who replies to `message` with `text`.
     pub fn reply(&self, message: &Value, text: &str) {
         let mut bot = self.bot.lock();
         let id = bot.updates.len();
@@ -191,7 +192,7 @@ impl Telegram {
     /// Waits for the bot's response to a button press, which begins with `Answered` or `Not answered`.
     #[track_caller]
     pub fn outcome(&self, press: &str) -> String {
-        eventually("the bot's word on a press", SOON * 3, || {
+        eventually("the bot's response to a button press", SOON * 3, || {
             self.outcomes(press).into_iter().next().ok_or("none")
         })
     }

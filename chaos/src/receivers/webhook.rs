@@ -71,7 +71,7 @@ impl Webhook {
         self.state.lock().requests.iter().map(|(request, _)| request.clone()).collect()
     }
 
-    /// The requests that it handled in this way.
+    /// Returns the requests that were handled with the given behaviour.
     #[must_use]
     pub fn treated(&self, how: &Behaviour) -> Vec<Request> {
         let state = self.state.lock();
@@ -99,9 +99,9 @@ impl Webhook {
     /// The events of the accepted requests, as seen by a receiver that deduplicates by message id.
     #[must_use]
     pub fn events(&self) -> Vec<Value> {
-        let mut known = std::collections::BTreeSet::new();
+        let mut seen_ids = std::collections::BTreeSet::new();
         let mut requests = self.treated(&Behaviour::Accept);
-        requests.retain(|request| known.insert(request.headers["webhook-id"].clone()));
+        requests.retain(|request| seen_ids.insert(request.headers["webhook-id"].clone()));
         requests
             .iter()
             .flat_map(|request| request.json()["data"]["events"].as_array().cloned().unwrap_or_default())
@@ -116,7 +116,8 @@ impl Request {
         let key = BASE64.decode(secret.trim_start_matches("whsec_").as_bytes()).expect("a secret in base64");
         let signed =
             format!("{}.{}.{}", self.headers["webhook-id"], self.headers["webhook-timestamp"], self.body);
-        let mac = Hmac::<Sha256>::new_from_slice(&key).expect("any key will do").chain_update(signed);
+        let mac =
+            Hmac::<Sha256>::new_from_slice(&key).expect("HMAC accepts any key length").chain_update(signed);
         self.headers["webhook-signature"] == format!("v1,{}", BASE64.encode(&mac.finalize().into_bytes()))
     }
 }

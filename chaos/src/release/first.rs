@@ -25,23 +25,23 @@ pub fn programs() -> Binaries {
         return Binaries::of(Path::new(&directory));
     }
     let home = std::env::var_os("HOME").expect("HOME is set");
-    let place = PathBuf::from(home).join(".cache/stratavore/releases").join(COMMIT);
-    let built = place.join("target/debug");
-    std::fs::create_dir_all(&place).expect("make a place for the first release");
+    let cache = PathBuf::from(home).join(".cache/stratavore/releases").join(COMMIT);
+    let built = cache.join("target/debug");
+    std::fs::create_dir_all(&cache).expect("create the first release's cache directory");
     // Tests run at the same time: one builds, and the others wait for it.
-    let turn = File::create(place.join("lock")).expect("make a lock file");
-    turn.lock().expect("wait for whoever builds the first release");
+    let lock_file = File::create(cache.join("lock")).expect("make a lock file");
+    lock_file.lock().expect("take the first release's build lock");
     if !PROGRAMS.iter().all(|program| built.join(program).exists()) {
-        build(&place);
+        build(&cache);
     }
     Binaries::of(&built)
 }
 
-/// Extracts the first release's sources from Git and compiles them in `place`.
-fn build(place: &Path) {
-    eprintln!("building the first release ({COMMIT}) in {}; this is done once", place.display());
-    let source = place.join("source");
-    std::fs::create_dir_all(&source).expect("make a place for its sources");
+/// Extracts the first release's sources from Git and compiles them in `cache`.
+fn build(cache: &Path) {
+    eprintln!("building the first release ({COMMIT}) in {}; this is done once", cache.display());
+    let source = cache.join("source");
+    std::fs::create_dir_all(&source).expect("create the source directory");
     let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
     let archive = source.with_extension("tar");
     let mut git = Command::new("git");
@@ -50,7 +50,7 @@ fn build(place: &Path) {
     succeeds(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&source), "look at the disk");
     std::fs::remove_file(&archive).ok();
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(&source).args(["build", "--locked", "--target-dir"]).arg(place.join("target"));
+    cargo.current_dir(&source).args(["build", "--locked", "--target-dir"]).arg(cache.join("target"));
     succeeds(
         cargo.args(["-p", "stratavore-cli", "-p", "stratavore-node", "-p", "stratavore-agent"]),
         "see above",
@@ -58,7 +58,7 @@ fn build(place: &Path) {
 }
 
 #[track_caller]
-fn succeeds(command: &mut Command, otherwise: &str) {
+fn succeeds(command: &mut Command, hint: &str) {
     let status = command.status().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"));
-    assert!(status.success(), "{command:?} ended with {status}; {otherwise}");
+    assert!(status.success(), "{command:?} ended with {status}; {hint}");
 }

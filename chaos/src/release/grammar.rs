@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 /// program's name and returns what `--help` prints for them.
 pub(super) fn typed(program: &str, help: impl Fn(&[String]) -> String) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    let mut open = vec![Vec::new()];
-    while let Some(path) = open.pop() {
+    let mut pending = vec![Vec::new()];
+    while let Some(path) = pending.pop() {
         let text = help(&path);
         let name = [&[program.to_owned()], path.as_slice()].concat().join(" ");
         lines.insert(name.clone());
@@ -22,9 +22,9 @@ pub(super) fn typed(program: &str, help: impl Fn(&[String]) -> String) -> BTreeS
             for alias in entry.bracket("alias") {
                 lines.insert(format!("{name} {alias}"));
             }
-            // clap generates the `help` command, so it has no grammar of ours.
+            // clap generates the `help` command, so it is not part of our grammar.
             if command != "help" {
-                open.push([path.as_slice(), &[command.to_owned()]].concat());
+                pending.push([path.as_slice(), &[command.to_owned()]].concat());
             }
         }
     }
@@ -35,10 +35,10 @@ pub(super) fn typed(program: &str, help: impl Fn(&[String]) -> String) -> BTreeS
 /// a change.
 fn arguments(help: &str) -> impl Iterator<Item = String> {
     let usage = help.lines().find_map(|line| line.trim().strip_prefix("Usage: ")).unwrap_or_default();
-    let (before, behind) = usage.split_once("[-- ").map_or((usage, ""), |(before, behind)| (before, behind));
+    let (before, after) = usage.split_once("[-- ").map_or((usage, ""), |(before, after)| (before, after));
     let mut words =
         before.split_whitespace().skip_while(|word| !word.starts_with(['<', '[', '-'])).peekable();
-    let (mut least, mut most, mut any) = (0, 0, false);
+    let (mut min, mut max, mut variadic) = (0, 0, false);
     while let Some(word) = words.next() {
         if word.starts_with('-') {
             // Skip the value of a required option.
@@ -48,13 +48,13 @@ fn arguments(help: &str) -> impl Iterator<Item = String> {
         if matches!(word, "[OPTIONS]" | "[COMMAND]" | "<COMMAND>") {
             continue;
         }
-        most += 1;
-        least += usize::from(word.starts_with('<'));
-        any |= word.ends_with("...");
+        max += 1;
+        min += usize::from(word.starts_with('<'));
+        variadic |= word.ends_with("...");
     }
-    let counted = (least..=most).map(|count| format!("{count} arguments"));
-    let further = any.then(|| "any number of arguments".to_owned());
-    let command = (!behind.is_empty()).then(|| "a command behind --".to_owned());
+    let counted = (min..=max).map(|count| format!("{count} arguments"));
+    let further = variadic.then(|| "any number of arguments".to_owned());
+    let command = (!after.is_empty()).then(|| "a command behind --".to_owned());
     counted.chain(further).chain(command)
 }
 
@@ -86,15 +86,15 @@ fn entries(help: &str) -> Vec<Entry> {
     let mut found: Vec<Entry> = Vec::new();
     let (mut of_commands, mut of_options) = (false, false);
     for line in help.lines().filter(|line| !line.trim().is_empty()) {
-        let blanks = line.len() - line.trim_start().len();
-        if blanks == 0 {
+        let indent = line.len() - line.trim_start().len();
+        if indent == 0 {
             of_commands = line == "Commands:";
             of_options = line.ends_with("ptions:");
             continue;
         }
-        let begins =
-            (of_commands && blanks == 2) || (of_options && blanks <= 6 && line.trim_start().starts_with('-'));
-        if begins {
+        let starts_entry =
+            (of_commands && indent == 2) || (of_options && indent <= 6 && line.trim_start().starts_with('-'));
+        if starts_entry {
             found.push(Entry { head: line.trim().to_owned(), text: line.to_owned(), of_commands });
         } else if let Some(last) = found.last_mut().filter(|_| of_commands || of_options) {
             last.text.push(' ');
@@ -127,7 +127,7 @@ impl Flag {
         let mut names: Vec<String> = words.map(str::to_owned).collect();
         names.extend(entry.bracket("alias").into_iter().map(dashed));
         names.extend(entry.bracket("short alias").into_iter().map(dashed));
-        // For a variable, the colon is followed by only its name, or by its current value as well.
+        // An environment variable appears as `[env: NAME]` or `[env: NAME=VALUE]`.
         let variable = entry.bracket("env").into_iter();
         let variable = variable.map(|name| name.split('=').next().unwrap_or_default().to_owned()).collect();
         let (values, default) = (entry.bracket("possible value"), entry.bracket("default"));
@@ -136,10 +136,10 @@ impl Flag {
 
     fn lines(&self, command: &str) -> Vec<String> {
         let own = self.names.iter().flat_map(|name| {
-            let alone = (!self.takes_value || self.value_is_optional).then(|| name.clone());
-            let whole = self.takes_value.then(|| format!("{name} VALUE"));
+            let without_value = (!self.takes_value || self.value_is_optional).then(|| name.clone());
+            let with_value = self.takes_value.then(|| format!("{name} VALUE"));
             let values = self.values.iter().map(move |value| format!("{name} {value}"));
-            alone.into_iter().chain(whole).chain(values)
+            without_value.into_iter().chain(with_value).chain(values)
         });
         let long = self.names.iter().find(|name| name.starts_with("--"));
         let name = long.or_else(|| self.names.first()).map_or("", String::as_str);

@@ -83,7 +83,7 @@ impl<'a> Life<'a> {
     /// Runs the whole scenario and returns what it observed. Runners that are still running are left running.
     ///
     /// # Panics
-    /// When a command does not do what it is for.
+    /// When a command has an unexpected result.
     #[track_caller]
     pub fn live(farm: &'a mut LocalFarm) -> Seen {
         let mut life = Self { farm, seen: Seen::default() };
@@ -98,7 +98,7 @@ impl<'a> Life<'a> {
         life.seen
     }
 
-    /// Runs a command that has to succeed, and remembers the fields that it prints.
+    /// Runs a command that has to succeed, and records the fields that it prints.
     #[track_caller]
     fn run_and_record(&mut self, command: &str, arguments: &[&str]) -> Ran {
         let line: Vec<&str> =
@@ -123,7 +123,7 @@ impl<'a> Life<'a> {
         self.run_and_record("launch", &line);
     }
 
-    /// Waits until the runner of that name is in that state.
+    /// Waits until the runner `name` is in `state`.
     #[track_caller]
     fn await_state(&self, name: &str, state: &str) -> Value {
         eventually(&format!("{name} to be {state}"), SOON, || {
@@ -252,8 +252,8 @@ impl<'a> Life<'a> {
         let id = self.farm.node_id(leaving);
         add_node(self.farm, 4);
         self.run_and_record("cluster remove", &[&id]);
-        let mut left = self.farm.nodes.remove(leaving);
-        left.process.as_mut().expect("a started node").wait();
+        let mut removed = self.farm.nodes.remove(leaving);
+        removed.process.as_mut().expect("a started node").wait();
         self.farm.await_voters(3);
         self.run_and_record("cluster transfer-leader", &[]);
         self.run_and_record("cluster maintenance", &["--for", "10m"]);
@@ -307,9 +307,9 @@ impl<'a> Life<'a> {
         // A port that is bound and not listened on refuses every connection.
         let socket = tokio::net::TcpSocket::new_v4().expect("make a socket");
         socket.bind(([127, 0, 0, 1], 0).into()).expect("bind a port");
-        let dead = socket.local_addr().expect("its address").to_string();
-        let nobody = ["--cluster", &dead, "--timeout", "3s", "status"];
-        let ran = run(&mut self.farm.cli_command_as(&self.farm.admin_context(), &nobody));
+        let dead = socket.local_addr().expect("the socket's address").to_string();
+        let arguments = ["--cluster", &dead, "--timeout", "3s", "status"];
+        let ran = run(&mut self.farm.cli_command_as(&self.farm.admin_context(), &arguments));
         self.ended(ran, 7, "nodes that do not answer");
     }
 }

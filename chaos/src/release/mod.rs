@@ -23,7 +23,7 @@ pub fn all() -> Vec<PathBuf> {
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("releases");
     let entries = std::fs::read_dir(releases).expect("list the releases").flatten();
     let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
-    assert!(!found.is_empty(), "no release has left anything");
+    assert!(!found.is_empty(), "chaos/releases contains no recorded release");
     found.sort();
     found
 }

@@ -25,7 +25,7 @@ impl Promises {
     /// messages and tables.
     ///
     /// # Panics
-    /// When it does not answer.
+    /// When the cluster does not answer.
     #[must_use]
     #[track_caller]
     pub fn of(farm: &LocalFarm, seen: Seen, messages: &[Message], postgres: &Postgres) -> Self {
@@ -66,7 +66,7 @@ impl Promises {
     /// Writes a file for each kind.
     ///
     /// # Panics
-    /// When the disk refuses.
+    /// When a file cannot be written.
     pub fn save(&self, directory: &Path) {
         for (kind, lines) in &self.0 {
             let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
@@ -103,10 +103,10 @@ fn commands(farm: &LocalFarm) -> BTreeSet<String> {
         ("stratavored", binaries.node()),
         ("stratavore-agent", binaries.agent()),
     ];
-    let typed = programs.iter().flat_map(|(name, program)| {
+    let lines = programs.iter().flat_map(|(name, program)| {
         grammar::typed(name, |path| run(farm.command(program).args(path).arg("--help")).ok().stdout)
     });
-    typed.collect()
+    lines.collect()
 }
 
 /// The codes that `help exit-codes` explains.
@@ -116,7 +116,7 @@ fn meanings(farm: &LocalFarm) -> Vec<String> {
     table.lines().filter_map(code).map(|code| format!("{code} has a meaning")).collect()
 }
 
-/// Keys with their defaults.
+/// Lists the node's configuration keys with their defaults.
 fn configuration(farm: &LocalFarm) -> BTreeSet<String> {
     let ran = run(farm.command(&farm.binaries().node()).args(["config", "show"])).ok();
     ran.stdout.lines().map(str::to_owned).collect()
@@ -146,7 +146,7 @@ fn of_metric(line: &str) -> Option<String> {
 /// fields.
 fn of_message(message: &Message) -> Vec<String> {
     let mut body = Shapes::default();
-    body.add("body", &message.body).expect("a body of JSON");
+    body.add("body", &message.body).expect("a JSON body");
     let fields: serde_json::Value = serde_json::from_str(&message.body).unwrap_or_default();
     let is_host = HOSTS.iter().any(|host| message.key.ends_with(&format!(".{host}")));
     let key = match (fields["project"].as_str(), is_host) {

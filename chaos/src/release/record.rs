@@ -18,10 +18,10 @@ use super::stored;
 /// space.
 const LEFT_OUT: [&str; 6] = ["reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.sock"];
 
-/// Runs the scenario with a release's programs, and writes to `into` what they promised and stored.
+/// Runs the scenario with a release's programs, and writes their public interface and stored data to `into`.
 ///
 /// # Panics
-/// When the programs do not do what they are for.
+/// When a step of the scenario fails, or a file cannot be written.
 pub fn record(programs: &Binaries, into: &Path) {
     fs::create_dir_all(into).expect("make the release's directory");
     // Make the path absolute, because the programs have different working directories.
@@ -35,8 +35,8 @@ pub fn record(programs: &Binaries, into: &Path) {
         let (events, messages) = (farm.events().len() as u64, consumer.seen().len() as u64);
         let rows = postgres.number("SELECT count(*) FROM events WHERE ordinal >= 0");
         let waiting = postgres.number("SELECT count(*) FROM outbox WHERE NOT delivered");
-        let there = rows == events && messages >= events && waiting == 0;
-        if there {
+        let all_arrived = rows == events && messages >= events && waiting == 0;
+        if all_arrived {
             Ok(())
         } else {
             Err(format!("{events} events, {rows} rows, {messages} messages, {waiting} wait"))
@@ -44,16 +44,16 @@ pub fn record(programs: &Binaries, into: &Path) {
     });
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/config/stratavore.yaml");
     let file = into.join("stratavore.yaml");
-    fs::copy(example, &file).expect("keep the example of a configuration");
-    let means =
+    fs::copy(example, &file).expect("copy the example configuration");
+    let effective =
         run(farm.command(&programs.node()).args(["config", "show", "--config"]).arg(&file)).ok().stdout;
-    fs::write(into.join("stratavore.means"), means).expect("write what the example means");
+    fs::write(into.join("stratavore.means"), effective).expect("write the effective configuration");
     Promises::of(&farm, seen, &consumer.seen(), &postgres).save(into);
     let kept = farm.path("kept");
     fs::create_dir(&kept).expect("make a directory");
     for (name, command) in stored::SHOWN {
         let shown = farm.cli(&[command, &["-o", "json"]].concat()).ok().stdout;
-        fs::write(kept.join(name), shown).expect("write what is shown");
+        fs::write(kept.join(name), shown).expect("write the command's output");
     }
     fs::write(kept.join("tables.sql"), postgres.dump()).expect("write the tables");
     fs::rename(farm.path("backup"), kept.join("backup")).expect("keep the backup");

@@ -58,7 +58,7 @@ struct Service {
 /// Returns one line per method, field and enum value, from the node named in the context file (a saved login).
 ///
 /// # Errors
-/// It does not answer.
+/// When the node does not answer.
 pub(super) async fn known(context: &Path) -> anyhow::Result<BTreeSet<String>> {
     let channel = api::connect(context).await?;
     let services =
@@ -67,9 +67,9 @@ pub(super) async fn known(context: &Path) -> anyhow::Result<BTreeSet<String>> {
     let services = services.services.context("no list of services")?.service;
     let mut files = BTreeMap::new();
     for service in services.iter().filter(|service| service.name.starts_with("stratavore.")) {
-        let question =
+        let request =
             ReflectionRequest { file_with: Some(service.name.clone()), ..ReflectionRequest::default() };
-        collect(&channel, question, &mut files).await?;
+        collect(&channel, request, &mut files).await?;
     }
     collect(
         &channel,
@@ -86,18 +86,18 @@ pub(super) async fn known(context: &Path) -> anyhow::Result<BTreeSet<String>> {
 /// Adds the requested file and its transitive imports to `files`.
 async fn collect(
     channel: &Channel,
-    question: ReflectionRequest,
+    request: ReflectionRequest,
     files: &mut BTreeMap<String, FileDescriptorProto>,
 ) -> anyhow::Result<()> {
-    let mut open = vec![question];
-    while let Some(question) = open.pop() {
-        let answer = ask(channel, question.clone()).await?;
-        for bytes in answer.files.with_context(|| format!("no file for {question:?}"))?.descriptors {
+    let mut pending = vec![request];
+    while let Some(request) = pending.pop() {
+        let answer = ask(channel, request.clone()).await?;
+        for bytes in answer.files.with_context(|| format!("no file for {request:?}"))?.descriptors {
             let file = FileDescriptorProto::decode(bytes.as_slice())?;
             let ours = |name: &&String| name.starts_with("stratavore/") && !files.contains_key(*name);
-            let further = file.dependency.iter().filter(ours);
-            open.extend(
-                further.map(|name| ReflectionRequest {
+            let imports = file.dependency.iter().filter(ours);
+            pending.extend(
+                imports.map(|name| ReflectionRequest {
                     file: Some(name.clone()),
                     ..ReflectionRequest::default()
                 }),
@@ -109,8 +109,8 @@ async fn collect(
 }
 
 /// Sends one reflection request. The RPC is streaming, but a stream of one request is encoded like a unary call.
-async fn ask(channel: &Channel, question: ReflectionRequest) -> anyhow::Result<ReflectionResponse> {
-    let answer = api::call(channel.clone(), REFLECTION, Bytes::from(question.encode_to_vec())).await?;
+async fn ask(channel: &Channel, request: ReflectionRequest) -> anyhow::Result<ReflectionResponse> {
+    let answer = api::call(channel.clone(), REFLECTION, Bytes::from(request.encode_to_vec())).await?;
     Ok(ReflectionResponse::decode(answer)?)
 }
 
@@ -119,7 +119,7 @@ fn of_file(file: &FileDescriptorProto) -> Vec<String> {
     let mut lines = Vec::new();
     for service in &file.service {
         for method in &service.method {
-            let stream = |is: bool| if is { "stream " } else { "" };
+            let stream = |is_streaming: bool| if is_streaming { "stream " } else { "" };
             lines.push(format!(
                 "{package}.{}.{}({}{}) {}{}",
                 service.name(),

@@ -16,7 +16,7 @@ impl Shapes {
     /// Adds the fields of a command's output, which is one JSON value or one value per line.
     ///
     /// # Errors
-    /// It is no JSON.
+    /// When the output is not JSON.
     pub fn add(&mut self, command: &str, printed: &str) -> serde_json::Result<()> {
         for value in serde_json::Deserializer::from_str(printed).into_iter::<Value>() {
             self.value(&format!("{command} "), &value?);
@@ -49,7 +49,7 @@ impl Shapes {
         }
     }
 
-    /// One line a field.
+    /// Returns one line per field.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         self.0.iter().map(|(path, kind)| format!("{path}: {kind}")).collect()

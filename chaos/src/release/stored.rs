@@ -46,7 +46,7 @@ impl Stored {
     /// Unpacks the recorded data, to be run by `programs`. Waits while another copy is in use.
     ///
     /// # Panics
-    /// When the release has no archive, or it is not whole.
+    /// When the release has no archive, or the archive is incomplete.
     #[must_use]
     #[track_caller]
     pub fn open(release: &Path, programs: &Binaries) -> Self {
@@ -74,11 +74,11 @@ impl Stored {
     /// Starts only the first node and exports its state. Without a quorum, the node cannot change that state.
     ///
     /// # Panics
-    /// When it does not open what is stored.
+    /// When the node cannot open the stored data.
     #[track_caller]
     pub fn export(&mut self) -> Value {
         self.spawn_node(0);
-        let index = eventually("the node to say what it has applied", SOON, || {
+        let index = eventually("the node to report its applied index", SOON, || {
             if self.farm.nodes[0].is_running() {
                 let status =
                     self.farm.cli_through(0, &["--timeout", "5s", "status", "--stale", "-o", "json"]);
@@ -94,13 +94,14 @@ impl Stored {
     }
 }
 
-/// A node with the address and the ports that its directory names.
+/// Returns a node with the address and ports recorded in its `node.json`.
 fn node(data: PathBuf) -> Node {
     let file = fs::read_to_string(data.join("node.json")).expect("a node's directory");
-    let known: Value = serde_json::from_str(&file).expect("JSON");
-    let port =
-        |name: &str| known["ports"][name].as_u64().and_then(|port| u16::try_from(port).ok()).expect("a port");
-    let mut node = Node::new(data, text(&known, "advertise").parse().expect("an address"));
+    let recorded: Value = serde_json::from_str(&file).expect("JSON");
+    let port = |name: &str| {
+        recorded["ports"][name].as_u64().and_then(|port| u16::try_from(port).ok()).expect("a port")
+    };
+    let mut node = Node::new(data, text(&recorded, "advertise").parse().expect("an address"));
     let metrics = node.ports.metrics;
     node.ports =
         Ports { grpc: port("grpc"), quic: port("quic"), raft: port("raft"), join: port("join"), metrics };

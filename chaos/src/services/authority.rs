@@ -20,10 +20,11 @@ impl Authority {
         let request = "req -new -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1";
         authority.openssl(&format!("{request} -x509 -subj /CN=company -keyout ca.key -out ca.crt")).ok();
         authority.openssl(&format!("{request} -subj /CN=server -keyout server.key -out server.csr")).ok();
-        std::fs::write(authority.path("names"), "subjectAltName=IP:127.0.0.1\n").expect("write the names");
+        std::fs::write(authority.path("names"), "subjectAltName=IP:127.0.0.1\n")
+            .expect("write the subjectAltName file");
         let sign = "-in server.csr -CA ca.crt -CAkey ca.key -set_serial 2";
         authority.openssl(&format!("x509 -req {sign} -extfile names -out v3.crt")).ok();
-        // OpenSSL makes version 1 by default before 3.2, and since then with this flag only.
+        // Before 3.2, OpenSSL creates version 1 certificates by default. Later versions need `-x509v1`.
         if authority.openssl(&format!("req -x509v1 -config /dev/null {sign} -out v1.crt")).code != Some(0) {
             authority.openssl(&format!("x509 -req {sign} -out v1.crt")).ok();
         }
@@ -34,7 +35,7 @@ impl Authority {
         run(Command::new("openssl").current_dir(self.0.path()).args(arguments.split(' ')))
     }
 
-    /// One of its files.
+    /// Returns the path of a file in the CA's directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)

@@ -29,7 +29,7 @@ pub const EXCHANGE: &str = "stratavore.events";
 pub struct Seen {
     /// `message_id`.
     pub id: String,
-    /// The routing key it came by.
+    /// The routing key.
     pub key: String,
     /// Headers that are text: the CloudEvents attributes.
     pub attributes: BTreeMap<String, String>,
@@ -82,7 +82,7 @@ impl Consumer {
         Self { seen, stop: Some(stop), thread: Some(thread) }
     }
 
-    /// Everything so far, in the order of arrival, duplicates included.
+    /// Returns all messages received so far, in the order of arrival, duplicates included.
     ///
     /// # Panics
     /// Never.
@@ -95,7 +95,7 @@ impl Consumer {
     /// Returns the delay from each event's timestamp to its arrival here.
     ///
     /// # Panics
-    /// When a message does not say when its event happened.
+    /// When a message has no valid `cloudEvents:time` header.
     #[must_use]
     pub fn lateness(&self) -> Samples {
         let mut samples = Samples::default();
@@ -142,8 +142,8 @@ async fn open(uri: &AMQPUri, (queue, pattern): (&str, &str)) -> lapin::Result<(C
     channel.queue_declare(queue.into(), durable, none()).await?;
     let binding = QueueBindOptions::default();
     channel.queue_bind(queue.into(), EXCHANGE.into(), pattern.into(), binding, none()).await?;
-    let by_hand = BasicConsumeOptions { no_ack: false, ..BasicConsumeOptions::default() };
-    let deliveries = channel.basic_consume(queue.into(), "test".into(), by_hand, none()).await?;
+    let manual_ack = BasicConsumeOptions { no_ack: false, ..BasicConsumeOptions::default() };
+    let deliveries = channel.basic_consume(queue.into(), "test".into(), manual_ack, none()).await?;
     Ok((connection, deliveries))
 }
 

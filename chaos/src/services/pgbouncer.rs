@@ -11,14 +11,14 @@ use crate::spawned::Spawned;
 /// Killed when dropped.
 #[derive(Debug)]
 pub struct Pgbouncer {
-    /// The section of a node's configuration that names it.
+    /// The configuration section that makes a node connect through this PgBouncer.
     pub configuration: String,
     process: Spawned,
 }
 
 impl Pgbouncer {
-    /// Default settings, except that sessions are used in rotation: by default a quiet client keeps getting the same session, which
-    /// hides any state it leaves there.
+    /// Starts PgBouncer in front of `postgres`, using Postgres sessions round-robin. By default a client with little traffic
+    /// keeps getting the same session, which would hide any dependence on session state.
     ///
     /// # Panics
     /// When it is not installed or does not start.

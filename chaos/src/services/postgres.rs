@@ -17,7 +17,7 @@ use crate::spawned::Spawned;
 /// The database that nodes use.
 pub const DATABASE: &str = "stratavore_state";
 
-/// A start after a crash replays its log, on a machine that may be busy.
+/// The start timeout. It is long because Postgres replays its log after a crash, and the machine may be busy.
 const READY_WITHIN: Duration = Duration::from_secs(300);
 
 /// The number of start attempts. A start fails until the children of a killed server have exited.
@@ -36,7 +36,7 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// A running server with the database and the user of a node in it.
+    /// Starts a server and creates the database and user that nodes use.
     ///
     /// # Panics
     /// When Postgres is not installed or does not start.
@@ -58,7 +58,8 @@ impl Postgres {
     fn prepare() -> Self {
         let directory = tempfile::Builder::new().prefix("svx-pg-").tempdir_in("/tmp").expect("a directory");
         let installed = stratavore_servers::Postgres::find().expect("`deploy/packages.sh test` installs it");
-        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).expect("open the directory");
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
+            .expect("make the directory readable");
         installed.chown_to_server_user(directory.path()).expect("give the directory to postgres");
         Self { directory, installed, port: Ports::free().grpc, process: None }
     }
@@ -66,7 +67,7 @@ impl Postgres {
     /// Starts a read-only replica of this server.
     ///
     /// # Panics
-    /// When it cannot be made.
+    /// When the copy fails or the replica does not start.
     #[must_use]
     #[track_caller]
     pub fn replica(&self) -> Self {
@@ -79,24 +80,24 @@ impl Postgres {
         replica
     }
 
-    /// Locks a table in a mode such as `SHARE`, until [`Self::release`] or the server's end.
+    /// Locks a table in a mode such as `SHARE`, until [`Self::release`] or until the server stops.
     ///
     /// # Panics
     /// When the table does not exist.
     #[must_use]
     pub fn hold(&self, table: &str, mode: &str) -> Spawned {
         let sql = format!("BEGIN; LOCK TABLE {table} IN {mode} MODE; SELECT pg_sleep(600)");
-        let held = Spawned::start("psql", self.psql(DATABASE).args(["-c", &sql]), &self.path("psql.log"));
-        eventually_true("the table to be held", SOON, || {
+        let psql = Spawned::start("psql", self.psql(DATABASE).args(["-c", &sql]), &self.path("psql.log"));
+        eventually_true("the table to be locked", SOON, || {
             self.number(&format!("SELECT count(*) {HOLDERS}")) > 0
         });
-        held
+        psql
     }
 
     /// Releases the lock taken by [`Self::hold`].
-    pub fn release(&self, mut held: Spawned) {
+    pub fn release(&self, mut psql: Spawned) {
         self.sql(&format!("SELECT pg_cancel_backend(pid) {HOLDERS}"));
-        held.wait();
+        psql.wait();
     }
 
     /// Restarts the server with TLS enabled, using one of the authority's certificates.
@@ -136,7 +137,7 @@ impl Postgres {
         )
     }
 
-    /// Starts the server, again if it was stopped or killed, and waits until it answers.
+    /// Starts the server, or restarts it after a stop or kill, and waits until it answers.
     ///
     /// # Panics
     /// When it does not come up.
@@ -144,12 +145,12 @@ impl Postgres {
     pub fn run(&mut self) {
         for attempt in 1..=RESTARTS {
             self.spawn();
-            let up = eventually("Postgres to answer or to end", READY_WITHIN, || {
+            let up = eventually("Postgres to answer or exit", READY_WITHIN, || {
                 if self.process.as_mut().is_some_and(|process| process.ended().is_some()) {
                     return Ok(false);
                 }
-                let asked = run(self.psql("postgres").args(["-c", "SELECT 1"]));
-                if asked.code == Some(0) { Ok(true) } else { Err(asked.stderr) }
+                let query = run(self.psql("postgres").args(["-c", "SELECT 1"]));
+                if query.code == Some(0) { Ok(true) } else { Err(query.stderr) }
             });
             if up {
                 return;
@@ -161,25 +162,25 @@ impl Postgres {
     }
 
     fn spawn(&mut self) {
-        let mut command = self.installed.server(self.directory.path(), self.port);
+        let mut command = self.installed.server_command(self.directory.path(), self.port);
         command.arg("-k").arg(self.directory.path()).args(["-c", "max_connections=50"]);
         // Lets benchmarks query when each row was committed.
         command.args(["-c", "track_commit_timestamp=on"]);
         self.process = Some(Spawned::start("postgres", &mut command, &self.path("log")));
     }
 
-    /// SIGKILL.
+    /// Kills the server with SIGKILL.
     ///
     /// # Panics
-    /// When it does not run.
+    /// When it was never started.
     pub fn kill9(&mut self) {
         self.process.as_mut().expect("a running Postgres").kill9();
     }
 
-    /// An orderly stop.
+    /// Shuts the server down cleanly.
     ///
     /// # Panics
-    /// When it does not end.
+    /// When it does not exit.
     #[track_caller]
     pub fn stop(&mut self) {
         let process = self.process.as_mut().expect("a running Postgres");
@@ -218,7 +219,7 @@ impl Postgres {
         command
     }
 
-    /// Runs SQL as the superuser in the nodes' database; one line per row, columns apart by tabs.
+    /// Runs SQL as the superuser in the nodes' database. Returns one line per row, with tab-separated columns.
     ///
     /// # Panics
     /// When the server refuses it.
@@ -239,7 +240,7 @@ impl Postgres {
         ran.stdout.lines().map(str::to_owned).collect()
     }
 
-    /// The nodes' database as SQL.
+    /// Dumps the nodes' database as SQL.
     ///
     /// # Panics
     /// When it cannot be read.

@@ -17,7 +17,7 @@ use crate::ports::Ports;
 use crate::services::{Authority, PASSWORD, USER, Vhost};
 use crate::spawned::Spawned;
 
-/// The broker takes four seconds on an idle machine.
+/// The start timeout. On an idle machine the broker starts in four seconds.
 const READY_WITHIN: Duration = Duration::from_secs(400);
 
 /// [`PASSWORD`] as a RabbitMQ definitions file needs it: Base64 of a four-byte salt and the SHA-256 of salt and
@@ -39,7 +39,7 @@ pub struct Rabbitmq {
 }
 
 impl Rabbitmq {
-    /// A running broker whose only user is that of the nodes, with all rights on vhost `/`.
+    /// Starts a broker with a single user, which the nodes use and which has all permissions on vhost `/`.
     ///
     /// # Panics
     /// When RabbitMQ is not installed or does not start.
@@ -66,8 +66,8 @@ impl Rabbitmq {
     /// # Panics
     /// When the broker refuses.
     pub fn alarm(&self, on: bool) {
-        let installed = stratavore_servers::Rabbitmq::find().expect("it runs");
-        let mut control = installed.control(self.directory.path(), &self.node);
+        let installed = stratavore_servers::Rabbitmq::find().expect("RabbitMQ is installed");
+        let mut control = installed.rabbitmqctl_command(self.directory.path(), &self.node);
         crate::ran::run(control.args(["set_vm_memory_high_watermark", if on { "0" } else { "0.4" }])).ok();
     }
 
@@ -78,38 +78,44 @@ impl Rabbitmq {
     #[must_use]
     #[track_caller]
     pub fn with_vhosts(count: usize) -> Self {
-        let open = (0..count).map(|number| (number.to_string(), ".*"));
-        let names: Vec<_> = open.chain([(CLOSED.to_owned(), "^$")]).collect();
+        let writable = (0..count).map(|number| (number.to_string(), ".*"));
+        let names: Vec<_> = writable.chain([(CLOSED.to_owned(), "^$")]).collect();
         let vhosts: Vec<_> = names.iter().map(|(name, _)| json!({ "name": name })).collect();
-        let right = |(vhost, write): &(String, &str)| json!({ "user": USER, "vhost": vhost, "configure": write, "write": write, "read": ".*" });
-        let rights: Vec<_> = names.iter().map(right).collect();
-        let hashed = "rabbit_password_hashing_sha256";
-        let user =
-            json!({ "name": USER, "password_hash": PASSWORD_HASH, "hashing_algorithm": hashed, "tags": [] });
-        let definitions = json!({ "users": [user], "vhosts": vhosts, "permissions": rights });
+        let permission = |(vhost, write): &(String, &str)| {
+            json!({
+                "user": USER, "vhost": vhost, "configure": write, "write": write, "read": ".*"
+            })
+        };
+        let permissions: Vec<_> = names.iter().map(permission).collect();
+        let algorithm = "rabbit_password_hashing_sha256";
+        let user = json!({ "name": USER, "password_hash": PASSWORD_HASH, "hashing_algorithm": algorithm, "tags": [] });
+        let definitions = json!({ "users": [user], "vhosts": vhosts, "permissions": permissions });
         let file = tempfile::NamedTempFile::new().expect("a file");
         fs::write(file.path(), definitions.to_string()).expect("write the vhosts");
         Self::configured("0", &format!("load_definitions = {}\n", file.path().display()))
     }
 
     #[track_caller]
-    fn configured(vhost: &str, more: &str) -> Self {
+    fn configured(vhost: &str, extra_settings: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("svx-mq-").tempdir_in("/tmp").expect("a directory");
         let ports = Ports::free();
         let installed = stratavore_servers::Rabbitmq::find().expect("`deploy/packages.sh test` installs it");
-        let settings = format!("log.file.level = info\n{more}");
-        stratavore_servers::Rabbitmq::prepare(directory.path(), ports.grpc, &settings)
+        let settings = format!("log.file.level = info\n{extra_settings}");
+        stratavore_servers::Rabbitmq::write_config_files(directory.path(), ports.grpc, &settings)
             .expect("write the broker's files");
         let plugins = directory.path().join("installed");
-        only_the_broker(&installed.plugins(), &plugins);
+        only_the_broker(&installed.plugins_dir(), &plugins);
         let node = ErlangNode {
             name: format!("svx{}", ports.grpc),
             distribution_port: ports.raft,
             epmd_port: ports.join,
         };
-        let epmd =
-            Spawned::start("epmd", &mut node.epmd(directory.path()), &directory.path().join("epmd.log"));
-        let mut command = installed.server(directory.path(), &node);
+        let epmd = Spawned::start(
+            "epmd",
+            &mut node.epmd_command(directory.path()),
+            &directory.path().join("epmd.log"),
+        );
+        let mut command = installed.server_command(directory.path(), &node);
         command.env("RABBITMQ_PLUGINS_DIR", plugins);
         let vhost = Vhost { port: ports.grpc, name: vhost.to_owned() };
         let mut broker = Self { directory, command, node, vhost, epmd, process: None };
@@ -117,7 +123,7 @@ impl Rabbitmq {
         broker
     }
 
-    /// Starts the broker, again if it was stopped or killed, and waits until it takes connections.
+    /// Starts the broker, or restarts it after a stop or kill, and waits until it accepts connections.
     ///
     /// # Panics
     /// When it does not come up.
@@ -136,18 +142,18 @@ impl Rabbitmq {
         });
     }
 
-    /// SIGKILL.
+    /// Kills the broker with SIGKILL.
     ///
     /// # Panics
-    /// When it does not run.
+    /// When it was never started.
     pub fn kill9(&mut self) {
         self.process.as_mut().expect("a running broker").kill9();
     }
 
-    /// An orderly stop.
+    /// Shuts the broker down cleanly.
     ///
     /// # Panics
-    /// When it does not end.
+    /// When it does not exit.
     #[track_caller]
     pub fn stop(&mut self) {
         let process = self.process.as_mut().expect("a running broker");
@@ -158,15 +164,15 @@ impl Rabbitmq {
     /// Sends SIGSTOP, so that the broker keeps its connections open but stops responding.
     ///
     /// # Panics
-    /// When it does not run.
+    /// When it was never started.
     pub fn freeze(&self) {
         self.process.as_ref().expect("a running broker").signal(Signal::STOP);
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT to undo [`Self::freeze`].
     ///
     /// # Panics
-    /// When it does not run.
+    /// When it was never started.
     pub fn thaw(&self) {
         self.process.as_ref().expect("a running broker").signal(Signal::CONT);
     }

@@ -26,7 +26,7 @@ const VHOSTS: usize = 32;
 /// The idle time after which the broker exits. It is longer than the gap between tests.
 const UNUSED_FOR: Duration = Duration::from_secs(30);
 
-/// A broker's start on a busy machine.
+/// The timeout for starting the broker on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(420);
 
 /// A vhost for one test on the shared broker, which the test cannot stop.
@@ -45,7 +45,7 @@ impl Deref for SharedRabbitmq {
 }
 
 impl SharedRabbitmq {
-    /// An empty vhost.
+    /// Claims an unused vhost, starting the shared broker if necessary.
     ///
     /// # Panics
     /// When the broker does not start, or all its vhosts are taken.
@@ -57,11 +57,11 @@ impl SharedRabbitmq {
         let in_use =
             lock(&directory.join("users"), FlockOperation::LockShared).expect("use the shared broker");
         let port = running(&directory).unwrap_or_else(|| started(&directory));
-        let taken = |name: &String| {
+        let try_claim = |name: &String| {
             let claim = directory.join(port.to_string()).join(name);
             OpenOptions::new().create_new(true).write(true).open(claim).is_ok()
         };
-        let name = (0..VHOSTS).map(|number| number.to_string()).find(taken);
+        let name = (0..VHOSTS).map(|number| number.to_string()).find(try_claim);
         let name = name.expect("a vhost that was never used; raise VHOSTS");
         Self { vhost: Vhost { port, name }, _in_use: in_use }
     }
@@ -87,13 +87,13 @@ fn running(directory: &Path) -> Option<u16> {
 /// Starts the broker unless another test has just done so, and returns its port.
 #[track_caller]
 fn started(directory: &Path) -> u16 {
-    let _alone = lock(&directory.join("starting"), FlockOperation::LockExclusive);
+    let _start_lock = lock(&directory.join("starting"), FlockOperation::LockExclusive);
     if let Some(port) = running(directory) {
         return port;
     }
     let log = File::create(directory.join("log")).expect("write a log");
     let mut server = Command::new(Binaries::directory().join("stratavore-chaos"));
-    // In its own group, so that it outlives this test and whatever kills this test.
+    // In its own process group, so that it outlives this test and whatever kills this test.
     server
         .arg("share-broker")
         .current_dir("/")
@@ -103,11 +103,11 @@ fn started(directory: &Path) -> u16 {
         .stderr(log);
     let mut server = server.spawn().expect("start stratavore-chaos");
     eventually("the shared broker to be up", READY_WITHIN, || {
-        let said = || fs::read_to_string(directory.join("log")).unwrap_or_default();
+        let read_log = || fs::read_to_string(directory.join("log")).unwrap_or_default();
         if let Ok(Some(status)) = server.try_wait() {
-            panic!("the shared broker ended with {status}:\n{}", said());
+            panic!("the shared broker ended with {status}:\n{}", read_log());
         }
-        running(directory).ok_or_else(said)
+        running(directory).ok_or_else(read_log)
     })
 }
 
@@ -120,22 +120,23 @@ pub fn serve() {
     let broker = Rabbitmq::with_vhosts(VHOSTS);
     let claims = directory.join(broker.port.to_string());
     drop(fs::remove_dir_all(&claims));
-    fs::create_dir(&claims).expect("make a directory for who has which vhost");
+    fs::create_dir(&claims).expect("create the directory of vhost claims");
     let port = directory.join("port");
-    let held = lock(&port.with_extension("new"), FlockOperation::LockExclusive).expect("hold the port");
+    let port_lock =
+        lock(&port.with_extension("new"), FlockOperation::LockExclusive).expect("lock the port file");
     fs::write(port.with_extension("new"), broker.port.to_string()).expect("write the port");
-    fs::rename(port.with_extension("new"), &port).expect("tell the port");
-    let mut used = Instant::now();
+    fs::rename(port.with_extension("new"), &port).expect("publish the port file");
+    let mut last_used = Instant::now();
     loop {
         std::thread::sleep(Duration::from_secs(1));
         // A test that arrives during shutdown waits for this lock, then finds no port file and starts another broker.
-        let nobody = lock(&directory.join("users"), FlockOperation::NonBlockingLockExclusive);
-        if nobody.is_none() {
-            used = Instant::now();
-        } else if used.elapsed() > UNUSED_FOR {
-            fs::remove_file(&port).expect("take the port back");
-            fs::remove_dir_all(&claims).expect("take the claims away");
-            drop((broker, held));
+        let exclusive_lock = lock(&directory.join("users"), FlockOperation::NonBlockingLockExclusive);
+        if exclusive_lock.is_none() {
+            last_used = Instant::now();
+        } else if last_used.elapsed() > UNUSED_FOR {
+            fs::remove_file(&port).expect("remove the port file");
+            fs::remove_dir_all(&claims).expect("remove the vhost claims");
+            drop((broker, port_lock));
             return;
         }
     }

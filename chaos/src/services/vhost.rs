@@ -26,7 +26,7 @@ impl Vhost {
         )
     }
 
-    /// Binds to every key a queue that accepts one message and refuses all others.
+    /// Declares a queue that holds one message and rejects further ones, and binds it to all routing keys.
     ///
     /// # Panics
     /// When the broker refuses.
@@ -67,7 +67,7 @@ impl Vhost {
         deleted.expect("delete a queue");
     }
 
-    /// Deletes the exchange of the product.
+    /// Deletes the exchange that nodes publish events to.
     ///
     /// # Panics
     /// When the broker refuses.

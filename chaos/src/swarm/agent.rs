@@ -28,8 +28,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
 
 /// Returns a random fraction of `whole`.
 fn random_fraction(whole: Duration) -> Duration {
-    let word = u32::try_from(uuid::Uuid::new_v4().as_u128() & 0xffff).unwrap_or(0);
-    whole.mul_f64(f64::from(word) / f64::from(0x1_0000_u32))
+    let random = u32::try_from(uuid::Uuid::new_v4().as_u128() & 0xffff).unwrap_or(0);
+    whole.mul_f64(f64::from(random) / f64::from(0x1_0000_u32))
 }
 
 /// One agent.
@@ -260,8 +260,8 @@ fn key(runner: &str, epoch: Option<v1::Epoch>) -> (String, u64) {
 impl HostState {
     /// Forgets ended runners whose reports the cluster has acknowledged.
     fn acknowledged(&mut self, ack: v1::ObservedAck) {
-        for one in ack.runners {
-            let key = key(&one.runner, one.epoch);
+        for acked in ack.runners {
+            let key = key(&acked.runner, acked.epoch);
             if self.runners.get(&key).is_some_and(|report| report.exit.is_some()) {
                 self.runners.remove(&key);
             }

@@ -1,6 +1,7 @@
-//! Joins thousands of hosts, each with a token from the API and a call to the join port, as `stratavore-agent join` does. A node admits
-//! 50 unauthenticated connections a second after a burst of 200, so 20,000 hosts take over two minutes through three nodes. Tokens are
-//! listed for a day, 40,000 at most, which limits how many hosts a fresh cluster can be given at once.
+//! Joins thousands of hosts, each with a token from the API and a call to the join port, as `stratavore-agent join` does. A
+//! node admits 50 unauthenticated connections a second after a burst of 200, so 20,000 hosts take over two minutes through
+//! three nodes. Tokens are listed for a day, 40,000 at most, which limits how many hosts a fresh cluster can be given at
+//! once.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,14 +26,14 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The timeout for one join. It is long because all other hosts may be admitted first.
 const BOUND: Duration = Duration::from_secs(240);
 
-/// A host of the cluster, and its key.
+/// A host that has joined the cluster, with its credentials.
 #[derive(Debug)]
 pub struct Joined {
     /// Its id.
     pub id: String,
     /// Its name.
     pub name: String,
-    /// The cluster.
+    /// The cluster's id.
     pub cluster: String,
     /// Key and certificate.
     pub credentials: Credentials,
@@ -51,7 +52,7 @@ struct Joiner {
 /// `context`. Returns them in the order of their numbers.
 ///
 /// # Errors
-/// A token is refused, or nobody lets one in for minutes.
+/// Creating a token or joining fails, or a node does not answer a join for minutes.
 pub async fn hosts(
     context: &Path,
     servers: &[String],
@@ -119,14 +120,14 @@ async fn redeem(
     token: &JoinToken,
     request: v1::JoinRequest,
 ) -> anyhow::Result<v1::JoinResponse> {
-    let give_up = Instant::now() + BOUND;
+    let deadline = Instant::now() + BOUND;
     loop {
         let refused = match stratavore_join::ask(server, token, &request).await {
             // The node closed the connection because of its rate limit.
             Err(JoinError::Unanswered(cause)) => cause,
             answered => return answered.context("a host could not join"),
         };
-        anyhow::ensure!(Instant::now() < give_up, "no host can join: {refused}");
+        anyhow::ensure!(Instant::now() < deadline, "no host can join: {refused}");
         sleep(PAUSE).await;
     }
 }

@@ -38,7 +38,7 @@ impl Host {
     /// Creates the identity of a host that has joined.
     ///
     /// # Errors
-    /// Its credentials are of no use for QUIC.
+    /// Its credentials cannot be used for QUIC.
     pub fn new(joined: Joined) -> anyhow::Result<Self> {
         let config = socket::client(&joined.credentials)?;
         let Joined { id, cluster, .. } = joined;
@@ -105,7 +105,7 @@ impl Link {
     /// Connects to a node and sends a hello that lists the host's runners.
     ///
     /// # Errors
-    /// The node is not there, refuses, or is silent.
+    /// The node is unreachable, refuses the host, or does not answer in time.
     pub async fn open(
         endpoint: &Endpoint,
         at: SocketAddr,
@@ -151,7 +151,7 @@ impl Link {
         Ok(frame::write(&mut self.send, &AgentMessage { message: Some(message) }).await?)
     }
 
-    /// The next frame. Cancel-safe.
+    /// Reads the next frame. Cancel-safe.
     ///
     /// # Errors
     /// The link is gone.
@@ -183,7 +183,7 @@ impl Link {
         self.send_frame(Up::Renewal(renewal)).await
     }
 
-    /// Ends the link.
+    /// Closes the connection.
     pub fn close(self) {
         self.connection.close(0_u32.into(), b"bye");
     }

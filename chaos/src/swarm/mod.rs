@@ -111,7 +111,7 @@ pub struct Settings {
     pub pauses: bool,
 }
 
-/// Running agents; they end when it is dropped.
+/// A set of running agents. Dropping it stops them.
 #[derive(Debug)]
 pub struct Swarm {
     /// The agents' counters.
@@ -122,10 +122,10 @@ pub struct Swarm {
 }
 
 impl Swarm {
-    /// Starts an agent for every host and waits until all are welcomed and hold a grant.
+    /// Starts an agent for every host and waits until all are connected and have received a grant.
     ///
     /// # Errors
-    /// No socket, or not all agents are ready within `bound`.
+    /// A socket cannot be created, or not all agents are ready within `bound`.
     pub async fn start(
         hosts: Vec<Joined>,
         nodes: &[SocketAddr],
@@ -166,22 +166,22 @@ impl Swarm {
         self.settings.send_replace(settings);
     }
 
-    /// How many there are.
+    /// The number of agents.
     #[must_use]
     pub fn len(&self) -> usize {
         self.agents
     }
 
-    /// Whether there is none.
+    /// Whether there are no agents.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.agents == 0
     }
 
-    /// Waits until `condition` holds; how long that took.
+    /// Waits until `condition` holds, and returns how long that took.
     ///
     /// # Errors
-    /// It does not within `bound`.
+    /// The condition does not hold within `bound`.
     pub async fn until(
         &self,
         what: &str,

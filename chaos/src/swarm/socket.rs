@@ -15,7 +15,7 @@ use stratavore_certs::{Credentials, tls};
 /// The socket buffers are large because many simulated agents share one socket.
 const BUFFER_BYTES: usize = 8 << 20;
 
-/// As the real agent's, see `agent/src/link/dial.rs`.
+/// These values match the real agent's in `agent/src/link/dial.rs`.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const IDLE_TIMEOUT_MS: u32 = 45_000;
 const INITIAL_RTT: Duration = Duration::from_millis(50);
@@ -26,7 +26,7 @@ const STREAMS_MAX: u32 = 64;
 /// Creates a QUIC endpoint on a new socket.
 ///
 /// # Errors
-/// None can be had.
+/// The socket or endpoint cannot be created.
 pub fn endpoint() -> std::io::Result<Endpoint> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     let fd = socket.as_fd();
@@ -40,7 +40,7 @@ pub fn endpoint() -> std::io::Result<Endpoint> {
 /// Builds the QUIC client configuration of one host.
 ///
 /// # Errors
-/// The credentials are of no use for it.
+/// The credentials cannot be used for QUIC.
 pub fn client(credentials: &Credentials) -> anyhow::Result<ClientConfig> {
     let crypto = QuicClientConfig::try_from(tls::quic_client(credentials, None)?)?;
     let mut client = ClientConfig::new(Arc::new(crypto));

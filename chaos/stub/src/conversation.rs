@@ -38,7 +38,7 @@ impl<'a> Conversation<'a> {
             let plan_file =
                 words.find(|word| word.starts_with('/') && word.contains("/plans/") && word.ends_with(".md"));
             found.plan_file = plan_file.unwrap_or(found.plan_file);
-            // Agent programs add user messages of their own, which are enclosed in tags.
+            // Coding agents add user messages of their own, which are enclosed in tags.
             let is_generated = |text: &str| text.starts_with('<') && text.ends_with('>');
             if item["role"] == "user"
                 && let Some(text) =

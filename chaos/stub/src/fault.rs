@@ -11,8 +11,8 @@ use crate::{Request, Shared};
 pub enum Fault {
     /// The next streamed response ends after its first event. Its input tokens are counted.
     Break,
-    /// Streamed responses pause after their first event while this is set. Their output tokens are counted only if the client waits
-    /// for the rest.
+    /// Streamed responses pause after their first event while this is set. Their output tokens are counted only if the
+    /// client waits for the rest.
     Stall,
     /// Requests are refused with 429 and `retry-after` until this time.
     LimitUntil(SystemTime),

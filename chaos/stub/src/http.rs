@@ -1,4 +1,4 @@
-//! The part of an HTTP/1.1 server that the stub needs to serve agent programs: one request per connection.
+//! The part of an HTTP/1.1 server that the stub needs to serve coding agents: one request per connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -43,7 +43,7 @@ pub(crate) fn write(mut stream: &TcpStream, status: u16, headers: &str, body: &s
     stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())
 }
 
-pub(crate) fn refuse(stream: &TcpStream, status: u16, after: Option<u64>) -> io::Result<()> {
+pub(crate) fn refuse(stream: &TcpStream, status: u16, retry_after: Option<u64>) -> io::Result<()> {
     let kind = match status {
         401 => "authentication_error",
         429 => "rate_limit_error",
@@ -53,7 +53,8 @@ pub(crate) fn refuse(stream: &TcpStream, status: u16, after: Option<u64>) -> io:
     };
     let body =
         json!({"type": "error", "error": {"type": kind, "message": format!("The stub answers {status}.")}});
-    let window = "anthropic-ratelimit-requests-limit: 50\r\nanthropic-ratelimit-requests-remaining: 0";
-    let after = after.map(|seconds| format!("\r\n{window}\r\nretry-after: {seconds}")).unwrap_or_default();
-    write(stream, status, &format!("content-type: application/json{after}"), &body.to_string())
+    let limits = "anthropic-ratelimit-requests-limit: 50\r\nanthropic-ratelimit-requests-remaining: 0";
+    let headers =
+        retry_after.map(|seconds| format!("\r\n{limits}\r\nretry-after: {seconds}")).unwrap_or_default();
+    write(stream, status, &format!("content-type: application/json{headers}"), &body.to_string())
 }

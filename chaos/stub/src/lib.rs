@@ -1,8 +1,8 @@
-//! A stand-in for a model provider's API on loopback, for tests and demos with real agent programs. It serves Anthropic's Messages
+//! A stand-in for a model provider's API on loopback, for tests and demos with real coding agents. It serves Anthropic's Messages
 //! API and OpenAI's Responses and chat completions APIs, records every request, and counts tokens.
 //!
-//! The user's newest message is a script that says how the model responds, such as `run: ls ;; say: Done`. docs/agents.md lists the
-//! steps.
+//! The user's newest message is a script that says how the model responds, such as `run: ls ;; say: Done`. docs/agents.md
+//! lists the steps.
 
 mod conversation;
 mod fault;
@@ -155,7 +155,7 @@ impl Shared {
         if !request.path.starts_with('/') {
             return http::refuse(stream, 403, None);
         }
-        // Codex's built-in provider tries a WebSocket first, and gives that up at once on this status.
+        // Codex's built-in provider tries a WebSocket first, and falls back to plain HTTP at once on this status.
         if request.headers.contains_key("upgrade") {
             return http::refuse(stream, 426, None);
         }
@@ -168,9 +168,9 @@ impl Shared {
         let fault = self.next_fault().or_else(|| Some(self.limit(&request, answer.limit?)));
         answer.refusal = fault.as_ref().and_then(|fault| fault.refusal(&request)).or(answer.refusal);
         if answer.refusal.is_none() {
-            let called = answer.call.as_ref().map_or(0, |call| call.input.to_string().len());
+            let call_bytes = answer.call.as_ref().map_or(0, |call| call.input.to_string().len());
             request.input_tokens = tokens(request.body.len());
-            request.output_tokens = tokens(answer.text.len() + called);
+            request.output_tokens = tokens(answer.text.len() + call_bytes);
         }
         let (input, output) = (request.input_tokens, request.output_tokens);
         // The time is part of the id, because one conversation may use several stubs and its ids must not repeat.
@@ -182,8 +182,8 @@ impl Shared {
         if let Some(Fault::Instead { status, header, body }) = fault {
             return http::write(stream, status, header, body);
         }
-        if let Some((status, after)) = answer.refusal {
-            return http::refuse(stream, status, after);
+        if let Some((status, retry_after)) = answer.refusal {
+            return http::refuse(stream, status, retry_after);
         }
         let (whole, events) = wire::Reply { id, request: &body, answer, input, output }.encode(api);
         let [whole, events] = [whole.to_string(), events].map(|text| match fault {

@@ -15,12 +15,17 @@ fn main() -> ExitCode {
 fn serve() -> io::Result<std::convert::Infallible> {
     let (mut log, mut environment) = (None, None);
     let mut arguments = std::env::args().skip(1);
-    let about = |path: &str, error| io::Error::other(format!("cannot write {path}: {error}"));
+    let write_error = |path: &str, error| io::Error::other(format!("cannot write {path}: {error}"));
     while let Some(flag) = arguments.next() {
         match (flag.as_str(), arguments.next()) {
             ("--requests", Some(path)) => {
-                log =
-                    Some(File::options().append(true).create(true).open(&path).map_err(|e| about(&path, e))?);
+                log = Some(
+                    File::options()
+                        .append(true)
+                        .create(true)
+                        .open(&path)
+                        .map_err(|e| write_error(&path, e))?,
+                );
             }
             ("--environment", Some(path)) => environment = Some(path),
             _ => return Err(io::Error::other(format!("{flag} is unknown or lacks its file"))),
@@ -30,7 +35,7 @@ fn serve() -> io::Result<std::convert::Infallible> {
     if let Some(path) = environment {
         let lines: String =
             stub.environment().iter().map(|(name, value)| format!("{name}={value}\n")).collect();
-        std::fs::write(&path, lines).map_err(|error| about(&path, error))?;
+        std::fs::write(&path, lines).map_err(|error| write_error(&path, error))?;
     }
     println!("{}", stub.url());
     loop {

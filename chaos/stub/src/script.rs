@@ -1,6 +1,6 @@
-//! Interprets the scripts that tell the stub how to respond. A script is the user's newest message, with steps such as `run: ls ;;
-//! say: Done` (see docs/agents.md). The number of tool calls since that message gives the position in the script, so the stub needs
-//! no state.
+//! Interprets the scripts that tell the stub how to respond. A script is the user's newest message, with steps such as `run:
+//! ls ;; say: Done` (see docs/agents.md). The number of tool calls since that message gives the position in the script, so
+//! the stub needs no state.
 
 use std::time::Duration;
 
@@ -96,7 +96,8 @@ fn apply_step<'a>(
     Some(())
 }
 
-/// The candidate calls for a step, one for each agent program's name of the tool. The caller picks the one that the request offers.
+/// The candidate calls for a step, one for each coding agent's name of the tool. The caller picks the one that the request
+/// offers.
 fn tools_for<'a>(verb: &str, text: &'a str, plan_file: &str) -> Vec<(&'a str, Value)> {
     match verb {
         "tool" => {

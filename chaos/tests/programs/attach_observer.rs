@@ -1,4 +1,4 @@
-//! Tests what an observer sees when its window differs from the driver's, and the notice that every viewer gets at first.
+//! Tests what an observer sees when its window differs from the driver's, and the notice that every viewer gets on attach.
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::LocalFarm;
@@ -13,7 +13,7 @@ fn rows(what: &str, client: &Terminal, wanted: &[(usize, &str)]) {
     });
 }
 
-/// Draws a frame of a full screen: text at all four corners, then the cursor to a place.
+/// Returns a shell command that clears the screen, writes text in three corners, and moves the cursor to `cursor`.
 fn corners(rows: u16, cols: u16, word: &str, cursor: (u16, u16)) -> String {
     let right = cols - 2;
     format!(
@@ -49,20 +49,20 @@ fn an_observer_with_a_smaller_window_sees_the_part_around_the_cursor_and_nothing
 }
 
 #[test]
-fn a_person_is_told_how_to_leave_and_the_line_goes_without_a_trace() {
+fn the_detach_hint_is_shown_and_then_disappears_without_a_trace() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let runner =
         farm.running("demo", &[], &["sh", "-c", "printf 'ready\\033[24;1Hlast line\\033[2;1H'; exec cat"]);
     let mut client = farm.terminal(&["attach", &runner], 24, 80);
     rows(
-        "the greeting",
+        "the detach hint",
         &client,
         &[(0, "ready"), (23, &format!(" attached to {runner}; detach: Ctrl-] then d"))],
     );
-    rows("the line that it covered", &client, &[(0, "ready"), (23, "last line")]);
+    rows("the line that the hint covered", &client, &[(0, "ready"), (23, "last line")]);
     client.type_bytes(b"x\r");
-    rows("the cursor's place", &client, &[(1, "x"), (2, "x")]);
+    rows("the echo at the original cursor position", &client, &[(1, "x"), (2, "x")]);
     client.type_bytes(b"\x1dd");
     assert!(client.wait().success());
 }

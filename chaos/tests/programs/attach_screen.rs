@@ -1,4 +1,4 @@
-//! What a person sees. Compared cell by cell with the same program natively in tmux at the same size.
+//! Tests the screen that `attach` shows, comparing it cell by cell with the same program run directly in tmux at the same size.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -12,17 +12,17 @@ use stratavore_chaos::tmux::Tmux;
 
 /// The default detach keys: Ctrl-] and d.
 const DETACH: &[u8] = b"\x1dd";
-/// A drawing program that has been silent for so long has finished drawing.
+/// A program counts as having finished drawing after this long without output.
 const QUIET: Duration = Duration::from_millis(400);
-/// A program that has drawn nothing for so long after a key has nothing to draw for it, or is held up by a busy machine.
+/// How long to wait for output after a key. After that, the program has nothing to draw or is delayed by a busy machine.
 const UNANSWERED: Duration = Duration::from_secs(2);
 /// A million lines: far more than every buffer on the way to a stopped viewer holds.
 const FAR_MORE_BYTES: usize = 12_000_000;
-/// Far less than what is kept for a viewer that is behind.
+/// The lines per batch: far less than what is buffered for a slow viewer.
 const LINES_AT_ONCE: usize = 8_000;
-/// `L00000000E` and its end.
+/// The length of `L00000000E` plus CR LF.
 const LINE_BYTES: usize = 12;
-/// TERM of runners: the base environment's.
+/// The `TERM` that runners get from the base environment.
 const TERM: &str = "xterm-256color";
 
 fn installed(program: &str) -> bool {
@@ -34,7 +34,7 @@ fn installed(program: &str) -> bool {
     found
 }
 
-/// Waits until the client's screen is the reference's, cell by cell, cursor included.
+/// Waits until the client's screen equals the reference's, cell by cell, cursor included.
 #[track_caller]
 fn same(client: &Terminal, reference: &Tmux) {
     eventually("the same screen as in tmux", SOON, || {
@@ -60,7 +60,7 @@ fn detach(client: &mut Terminal) {
     assert!(status.success(), "attach ended with {status} after a detach");
 }
 
-/// The outer terminal as a shell expects it after any program.
+/// Checks that the client's terminal is back in the state that a shell expects after a program exits.
 #[track_caller]
 fn assert_sane(client: &Terminal) {
     assert!(client.is_cooked(), "the line discipline is left raw");
@@ -76,14 +76,15 @@ fn assert_sane(client: &Terminal) {
     });
 }
 
-/// Attaches at `first`, works, detaches, re-attaches at `second`: the screen must be tmux's at `second`.
+/// Attaches with window size `first`, waits for `ready_text`, types `keys`, detaches, and re-attaches with size `second`.
+/// The screen must match tmux's at size `second`, both before and after typing `last_key`.
 fn drawn_right_on_reattach(
     command: &[&str],
     first: (u16, u16),
     second: (u16, u16),
     keys: &[&[u8]],
-    live: &[u8],
-    settled: &str,
+    last_key: &[u8],
+    ready_text: &str,
 ) {
     if !installed("tmux") || !installed(command[0]) {
         return;
@@ -92,7 +93,7 @@ fn drawn_right_on_reattach(
     farm.project("demo");
     let runner = farm.running("demo", &[], command);
     let mut client = farm.terminal(&["attach", &runner], first.0, first.1);
-    client.shows(settled);
+    client.shows(ready_text);
     for key in keys {
         let before = client.arrived_bytes();
         client.type_bytes(key);
@@ -106,7 +107,7 @@ fn drawn_right_on_reattach(
     let home = farm.path("home");
     let reference = Tmux::start(&home, TERM, command, second.0, second.1).expect("tmux is installed");
     eventually_true("the reference to draw", SOON, || {
-        reference.grid().lines().iter().any(|l| l.contains(settled))
+        reference.grid().lines().iter().any(|l| l.contains(ready_text))
     });
     for key in keys {
         let before = reference.grid();
@@ -120,13 +121,14 @@ fn drawn_right_on_reattach(
         reference.alternate(),
         "the alternate screen"
     );
-    // And it is live: the next key has the same effect in both.
-    again.type_bytes(live);
-    reference.type_bytes(live);
+    // Input still works: the next key has the same effect in both.
+    again.type_bytes(last_key);
+    reference.type_bytes(last_key);
     same(&again, &reference);
 }
 
-/// A text with colours, wide characters and lines longer than the terminal, and a vim that has no reason to differ.
+/// Writes a file with syntax colours, wide characters and lines longer than the terminal. Returns a vim command that
+/// displays it deterministically.
 fn vim(directory: &std::path::Path) -> Vec<String> {
     let text = directory.join("text.rs");
     let source: String = (1..200)
@@ -141,9 +143,9 @@ fn vim(directory: &std::path::Path) -> Vec<String> {
         .collect();
     fs::write(&text, source).expect("write the text");
     let settings = "set nocompatible laststatus=2 number hlsearch background=dark noshowcmd noruler nomodeline shortmess+=FI ttimeoutlen=10 | syntax on";
-    // vim sends no terminal queries: it would read half a reply, with the rest 10 ms late, as keys.
-    let mute = "set t_RV= t_u7= t_RF= t_RB= t_RC= t_RS=";
-    let words = ["vim", "-u", "NONE", "-i", "NONE", "-n", "--cmd", mute, "-c", settings];
+    // Disable vim's terminal queries: if half of a reply arrived 10 ms late, vim would read the reply as keys.
+    let no_queries = "set t_RV= t_u7= t_RF= t_RB= t_RC= t_RS=";
+    let words = ["vim", "-u", "NONE", "-i", "NONE", "-n", "--cmd", no_queries, "-c", settings];
     words.into_iter().map(str::to_owned).chain([text.to_string_lossy().into_owned()]).collect()
 }
 
@@ -173,10 +175,10 @@ fn vim_is_drawn_right_on_a_smaller_terminal() {
 }
 
 /// Switch off the load line, the tasks and CPU lines (at the third press), and the memory lines (at the third press);
-/// one at a time, because top takes a burst for one unknown key.
+/// one at a time, because top reads a burst of keys as one unknown key.
 const TOP_KEYS: [&[u8]; 7] = [b"l", b"t", b"t", b"t", b"m", b"m", b"m"];
 
-/// `top` with everything off that differs between two moments (load, tasks, memory): it shows one idle process.
+/// Runs `top` on one idle process, hiding everything that changes over time (load, tasks, memory).
 fn top_case(first: (u16, u16), second: (u16, u16)) {
     let mut idle = std::process::Command::new("sleep").arg("100000").spawn().expect("an idle process");
     let pid = idle.id().to_string();
@@ -222,7 +224,7 @@ fn a_resize_while_attached_redraws() {
 }
 
 #[test]
-fn every_mode_is_restored_on_attach_and_taken_back_on_detach() {
+fn every_mode_is_restored_on_attach_and_reset_on_detach() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let command = farm.probe(&["modes"]);
@@ -253,7 +255,7 @@ fn every_mode_is_restored_on_attach_and_taken_back_on_detach() {
 }
 
 #[test]
-fn the_shell_around_an_attach_goes_on_as_if_nothing_had_been() {
+fn the_outer_shell_works_normally_after_a_detach() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let command = farm.probe(&["modes"]);
@@ -299,7 +301,7 @@ fn an_observers_keys_never_reach_the_child_and_the_drivers_all_do() {
     observer.type_bytes(b"observer was here\r\x03\x1a");
     driver.type_bytes(b"driver");
     eventually("the driver's keys", SOON, || if typed().contains("driver") { Ok(()) } else { Err(typed()) });
-    assert_eq!(typed(), "driver", "something else than the driver's keys arrived");
+    assert_eq!(typed(), "driver", "keys other than the driver's arrived");
 
     let mut second = farm.terminal(&["attach", &runner], 24, 80);
     let status = second.wait();
@@ -331,14 +333,14 @@ fn a_stopped_viewer_stalls_nobody() {
     let runner = farm.running("demo", &[], &command);
     let mut live = farm.terminal(&["attach", &runner], 24, 80);
     live.shows("waiting");
-    // One viewer whose program is stopped, one whose terminal takes nothing any more.
+    // One viewer's process is stopped; the other's terminal stops reading output.
     let stopped = farm.terminal(&["attach", &runner, "--observe"], 24, 80);
     stopped.shows("waiting");
     let clogged = farm.terminal(&["attach", &runner, "--observe"], 24, 80);
     clogged.shows("waiting");
     stopped.signal(Signal::STOP);
     clogged.read_on(false);
-    // It is asked for no more than it has room for, however slow it is.
+    // Request one batch at a time, so that the live viewer's buffer never overflows, however slow the viewer is.
     while live.arrived_bytes() < FAR_MORE_BYTES {
         let before = live.arrived_bytes();
         live.type_bytes(b"m");
@@ -350,14 +352,18 @@ fn a_stopped_viewer_stalls_nobody() {
     assert_whole(&live.raw());
     let ended = farm.await_runner(&runner, "terminated");
     assert_eq!(ended["exit"]["code"], 0);
-    // On waking they see the current screen, not all past output, and exit with their runner.
+    // Once resumed, the two viewers see the current screen, not all past output, and exit with their runner.
     stopped.signal(Signal::CONT);
     clogged.read_on(true);
     for (what, mut viewer) in [("whose terminal was clogged", clogged), ("that was stopped", stopped)] {
         let status = viewer.wait();
         assert!(status.success(), "the viewer {what} ended with {status}");
         assert!(viewer.is_cooked(), "the viewer {what} left its terminal raw");
-        assert!(total(&viewer.raw()).is_some(), "the viewer {what} never saw the end:\n{}", viewer.grid());
+        assert!(
+            total(&viewer.raw()).is_some(),
+            "the viewer {what} never saw the last line:\n{}",
+            viewer.grid()
+        );
     }
 }
 
@@ -409,7 +415,7 @@ fn screen_prints_the_grid_that_a_client_sees() {
     let printed = farm.cli(&["screen", &runner]).ok().stdout;
     let trimmed = |lines: Vec<String>| lines.join("\n").trim_end().to_owned();
     let printed = trimmed(printed.lines().map(|l| l.trim_end().to_owned()).collect());
-    // For a moment the last line says how to leave.
+    // For a moment the last line shows the detach hint.
     eventually("the same grid", SOON, || {
         let seen = trimmed(client.grid().lines());
         if seen == printed { Ok(()) } else { Err(format!("{printed}\n---\n{seen}")) }
@@ -422,7 +428,7 @@ fn a_terminal_that_hangs_up_ends_the_client_and_not_the_runner() {
     farm.project("demo");
     let runner = farm.running("demo", &[], &["sleep", "100000"]);
     let client = farm.terminal(&["attach", &runner], 24, 80);
-    eventually_true("the client to have its terminal", SOON, || !client.is_cooked());
+    eventually_true("the client to put its terminal in raw mode", SOON, || !client.is_cooked());
     let pid = client.pid();
     client.signal(Signal::HUP);
     eventually_true("the client to end", SOON, || !stratavore_chaos::processes::is_alive(pid));

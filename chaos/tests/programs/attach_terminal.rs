@@ -1,5 +1,5 @@
-//! Tests that a runner's terminal behaves like a native one: size, scrollback, rewrapping, queries, keys, and the messages shown when it
-//! cannot.
+//! Tests that a runner's terminal behaves like a native one: size, scrollback, rewrapping, queries and keys. Also tests the
+//! messages shown when it cannot.
 
 use std::fs;
 
@@ -17,7 +17,7 @@ fn farm() -> LocalFarm {
     farm
 }
 
-/// A runner that has printed up to `last`.
+/// Launches a runner for `script`, and waits until its screen shows `last`.
 fn printed(farm: &LocalFarm, script: &str, last: &str) -> String {
     let runner = farm.running("demo", &[], &["sh", "-c", script]);
     eventually_true("its output", SOON, || farm.cli(&["screen", &runner]).stdout.contains(last));
@@ -34,7 +34,8 @@ fn cli_in_tmux(farm: &LocalFarm, arguments: &[&str], rows: u16, cols: u16) -> Tm
     in_tmux(farm, &[&[cli.as_str(), "--context", &context], arguments].concat(), rows, cols)
 }
 
-/// Waits until both show `last`, and the same before it, scrollback included. `attach` has a line of its own first.
+/// Waits until both terminals contain `last` and have the same content, scrollback included. Skips the detach hint that
+/// `attach` prints first.
 #[track_caller]
 fn same(attached: &Tmux, direct: &Tmux, last: &str) {
     eventually("the same as without attach", SOON, || {
@@ -59,7 +60,7 @@ fn a_launched_program_starts_with_the_size_of_the_window() {
 }
 
 #[test]
-fn scrollback_attributes_and_long_lines_outlast_a_visit_from_a_small_window() {
+fn scrollback_attributes_and_long_lines_survive_an_attach_from_a_small_window() {
     let farm = farm();
     let script = "seq 300; seq -s, 1 33; printf '\\033[8mhid\\033[0;9mout\\033[0;4:3;58;5;1mcurl\\033[m over'; exec cat";
     let runner = printed(&farm, script, "over");
@@ -71,7 +72,7 @@ fn scrollback_attributes_and_long_lines_outlast_a_visit_from_a_small_window() {
         in_tmux(&farm, &["sh", "-c", script], 24, 100),
     );
     same(&attached, &direct, "over");
-    // Backspace takes the whole character, also of what the program reads.
+    // Backspace deletes the whole multi-byte character, also from the input that the program reads.
     for tmux in [&attached, &direct] {
         tmux.type_bytes("a\u{e9}\x7fb\r".as_bytes());
     }
@@ -79,7 +80,7 @@ fn scrollback_attributes_and_long_lines_outlast_a_visit_from_a_small_window() {
 }
 
 #[test]
-fn an_observer_with_a_larger_window_sees_the_drivers_picture() {
+fn an_observer_with_a_larger_window_sees_the_drivers_screen() {
     let farm = farm();
     let runner = farm.running("demo", &["-e", "PS1=ready> "], &["bash", "--norc"]);
     let driver = farm.terminal(&["attach", &runner], 10, 40);
@@ -88,7 +89,7 @@ fn an_observer_with_a_larger_window_sees_the_drivers_picture() {
     observer.shows("ready>");
     driver.type_bytes(format!("{}\x01edited ", "a long line ".repeat(9)).as_bytes());
     driver.shows("ready> edited a");
-    eventually("the driver's picture", SOON, || {
+    eventually("the same screen as the driver's", SOON, || {
         let (ours, theirs) = (observer.grid(), driver.grid());
         let is_same = ours.lines()[..10] == theirs.lines() && ours.cursor == theirs.cursor;
         if is_same { Ok(()) } else { Err(format!("{ours}\n{theirs}")) }
@@ -98,7 +99,7 @@ fn an_observer_with_a_larger_window_sees_the_drivers_picture() {
 }
 
 #[test]
-fn a_lost_connection_is_said_without_a_key_and_unsaid_when_it_is_back() {
+fn a_lost_connection_notice_appears_without_a_key_press_and_clears_on_reconnect() {
     let farm = farm();
     let runner = printed(&farm, "seq 50; printf last; exec cat", "last");
     let client = farm.terminal(&["attach", &runner], 24, 80);
@@ -106,7 +107,7 @@ fn a_lost_connection_is_said_without_a_key_and_unsaid_when_it_is_back() {
     farm.freeze_node(0);
     client.shows("the connection is lost");
     farm.thaw_node(0);
-    eventually_true("the notice to go", SOON, || client.grid().lines()[23] == "last");
+    eventually_true("the notice to disappear", SOON, || client.grid().lines()[23] == "last");
     client.type_bytes(b" key");
     client.shows("last key");
 }
@@ -130,7 +131,7 @@ fn what_a_slow_terminal_has_missed_is_marked() {
 }
 
 #[test]
-fn the_programs_colours_and_links_come_with_an_attach_and_go_with_a_detach() {
+fn the_programs_colours_and_links_are_set_on_attach_and_reset_on_detach() {
     let farm = farm();
     let script = "printf '\\033]12;red\\a\\033]4;1;blue\\a\\033]9;4;1;5\\a\\033[?67h\\033]8;;http://a\\aover'; exec cat";
     let runner = printed(&farm, script, "over");
@@ -145,7 +146,7 @@ fn the_programs_colours_and_links_come_with_an_attach_and_go_with_a_detach() {
 }
 
 #[test]
-fn the_drivers_terminal_answers_what_only_it_knows() {
+fn queries_that_the_shim_cannot_answer_go_to_the_drivers_terminal() {
     let farm = farm();
     let record = farm.path("answers");
     let script = format!(
@@ -161,13 +162,13 @@ fn the_drivers_terminal_answers_what_only_it_knows() {
     driver.type_bytes(b"\n");
     driver.receives("\x1b[14t\x1b[c");
     driver.receives("\x1b]52;c;?\x07\x1b[c");
-    // This terminal keeps its clipboard to itself.
+    // This terminal answers the size query but not the clipboard query.
     driver.type_bytes(b"\x1b[4;600;800t\x1b[?1;2c\x1b[?1;2c");
     let answers = eventually("both answers", SOON, || {
         let answers = fs::read_to_string(&record).unwrap_or_default();
         if answers.contains('t') && answers.contains('n') { Ok(answers) } else { Err(answers) }
     });
-    // The shim preserves the order for two seconds, which a busy machine may use up.
+    // The shim keeps answers in order for only two seconds, which a busy machine may exceed.
     let late = asked.elapsed().as_secs() >= 2 && answers == "\x1b[0n\x1b[4;600;800t";
     assert!(answers == "\x1b[4;600;800t\x1b[0n" || late, "{answers:?}");
     observer.shows("asked");
@@ -178,7 +179,7 @@ fn the_drivers_terminal_answers_what_only_it_knows() {
 }
 
 #[test]
-fn the_first_detach_key_alone_and_pasted_ones_reach_the_program() {
+fn a_lone_detach_prefix_and_pasted_detach_keys_reach_the_program() {
     let farm = farm();
     let runner = printed(&farm, "stty raw -echo; echo ready; exec cat -v", "ready");
     let client = farm.terminal(&["attach", &runner], 24, 80);
@@ -191,7 +192,7 @@ fn the_first_detach_key_alone_and_pasted_ones_reach_the_program() {
 }
 
 #[test]
-fn how_a_command_ended_stands_on_a_line_of_its_own() {
+fn the_exit_message_is_printed_on_its_own_line() {
     let farm = farm();
     for arguments in [&["launch", "demo", "--", "printf", "x"][..], &["logs", "demo-1"]] {
         let mut client = farm.terminal(arguments, 24, 80);

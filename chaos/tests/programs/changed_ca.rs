@@ -14,7 +14,7 @@ use stratavore_chaos::{api, wire};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// What every connection of HTTP/2 begins with.
+/// The preface that starts every HTTP/2 connection.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// In PKCS #8 every P-256 key begins with the same bytes: version and algorithm.
@@ -31,7 +31,7 @@ fn ca_kept_in(node: &Path) -> Ca {
             return ca;
         }
     }
-    panic!("no CA's key in {}", node.display());
+    panic!("no CA key in {}", node.display());
 }
 
 /// Credentials forged with the CA's key.
@@ -55,7 +55,7 @@ async fn is_refused_everywhere(farm: &LocalFarm, who: &Credentials) {
     assert!(fate.is_over(), "{} is served at the agents' port", who.identity());
 }
 
-/// Runs commands until the context trusts a CA other than this one; returns that CA.
+/// Runs commands until the context trusts a CA other than `former`; returns that CA.
 #[track_caller]
 fn await_new_ca(farm: &LocalFarm, context: &Path, former: &Ca) -> Vec<u8> {
     eventually("the context to trust another CA", SOON, || {
@@ -92,10 +92,10 @@ fn p18_certificates_forged_with_a_removed_nodes_ca_key_are_refused() {
     farm.project("demo");
     let pid = farm.pid_of(&farm.running("demo", &[], &["sleep", "1000000"]));
     let removed = farm.add_node();
-    // A user who is away meanwhile.
+    // The context of a user who runs no command while the CA changes.
     let away = farm.path("away.yaml");
     fs::copy(farm.admin_context(), &away).expect("copy a context");
-    let unused = farm.token("host", &[]);
+    let old_token = farm.token("host", &[]);
 
     farm.cli(&["cluster", "remove", &farm.node_id(removed)]).ok();
     farm.nodes[removed].process.as_mut().expect("a started node").wait();
@@ -112,11 +112,11 @@ fn p18_certificates_forged_with_a_removed_nodes_ca_key_are_refused() {
     });
     let fake = forged(&ca, &format!("spiffe://{cluster}/node/1"));
     assert_client_rejects(&farm, &admin, &fake);
-    farm.try_join("late", &farm.path("late"), &unused, &[])
+    farm.try_join("late", &farm.path("late"), &old_token, &[])
         .refused(4, &["another ca since the token was made"]);
 
     // The user who was away is admitted, and learns of the new CA.
-    let present = await_new_ca(&farm, &away, &ca);
+    let new_ca = await_new_ca(&farm, &away, &ca);
     assert_client_rejects(&farm, &away, &fake);
 
     // Nodes and hosts start again, and new ones join.
@@ -127,13 +127,13 @@ fn p18_certificates_forged_with_a_removed_nodes_ca_key_are_refused() {
     farm.start_agent(0);
     assert!(is_alive(pid));
     eventually_true("the host to trust the new CA", SOON, || {
-        trusts(&farm.agents[0].data.join("pki"), "host") == present
+        trusts(&farm.agents[0].data.join("pki"), "host") == new_ca
     });
     farm.join_agent("host-1", &farm.path("a1"));
     farm.start_agent(1);
     farm.running("demo", &["--host", "host-1"], &["sleep", "1000000"]);
 
-    // A backup has all of it.
+    // The CA change survives a backup and restore.
     let nodes = farm.nodes.len();
     let backup = farm.path("backup");
     farm.cli(&["cluster", "snapshot", &backup.to_string_lossy()]).ok();

@@ -25,11 +25,14 @@ pub(crate) fn events_ahead_ms(farm: &LocalFarm) -> i64 {
 fn run_date(time: &str) -> i64 {
     let output = std::process::Command::new("date").args(["--utc", "+%s%3N", "--date", time]).output();
     let output = output.expect("run date");
-    String::from_utf8_lossy(&output.stdout).trim().parse().unwrap_or_else(|_| panic!("no time: {time}"))
+    String::from_utf8_lossy(&output.stdout)
+        .trim()
+        .parse()
+        .unwrap_or_else(|_| panic!("not a timestamp: {time}"))
 }
 
 #[test]
-fn p4_a_leader_whose_clock_is_an_hour_off_hands_leadership_over_and_moves_no_time() {
+fn p4_a_leader_whose_clock_is_an_hour_off_hands_over_without_shifting_cluster_time() {
     for ahead in [HOUR_S, -HOUR_S] {
         let mut farm = Plan::default().nodes(3).agents(0).start();
         farm.project("demo");
@@ -56,11 +59,9 @@ fn p4_a_leader_whose_clock_is_an_hour_off_hands_leadership_over_and_moves_no_tim
             farm.cli_through(through, &["new", &format!("by-{through}"), "--path", "/tmp"]).ok();
         }
         let off = |event: &serde_json::Value| event["type"] == "node.clock_off";
-        eventually(
-            "the event",
-            SOON,
-            || if farm.events().iter().any(off) { Ok(()) } else { Err("not told") },
-        );
+        eventually("the node.clock_off event", SOON, || {
+            if farm.events().iter().any(off) { Ok(()) } else { Err("not told") }
+        });
         let moved = events_ahead_ms(&farm);
         assert!(moved.abs() < 60_000, "the cluster's time is {moved} ms ahead");
     }
@@ -74,8 +75,8 @@ fn p4_one_wrong_clock_is_noticed_and_the_time_lowered_again() {
     farm.start_node();
     farm.project("late");
     let token = farm.token("user", &[]);
-    assert!(events_ahead_ms(&farm) > HOUR_S * 500, "one voter's clock is all there is");
-    // The clock was set right: the cluster's time stands still until somebody lowers it.
+    assert!(events_ahead_ms(&farm) > HOUR_S * 500, "the only voter's clock sets the cluster's time");
+    // The clock is corrected: the cluster's time stands still until somebody lowers it.
     farm.stop_node_at(0);
     farm.nodes[0].clock_ahead_s = 0;
     farm.start_node();
@@ -86,9 +87,9 @@ fn p4_one_wrong_clock_is_noticed_and_the_time_lowered_again() {
     farm.project("in-time");
     assert!(events_ahead_ms(&farm).abs() < 60_000);
     let events = farm.events();
-    let told =
+    let alert =
         events.iter().find(|event| event["reason"].as_str().is_some_and(|why| why.contains("was lowered")));
-    assert_eq!(told.map(|event| text(event, "type")).as_deref(), Some("system.alert"), "{events:?}");
+    assert_eq!(alert.map(|event| text(event, "type")).as_deref(), Some("system.alert"), "{events:?}");
     // The token was issued under the cluster's time before the reset.
     let mut login = farm.bare_command(&["login", "--server", &farm.nodes[0].join_server(), "--token-file"]);
     stratavore_chaos::ran::run(login.arg(&token)).refused(4, &["token"]);

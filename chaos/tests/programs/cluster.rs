@@ -10,7 +10,7 @@ fn shown(farm: &LocalFarm, at: usize) -> serde_json::Value {
 }
 
 #[test]
-fn every_node_tells_the_same_and_a_silent_one_is_shown_as_not_reachable() {
+fn every_node_reports_the_same_status_and_a_silent_one_is_shown_as_unreachable() {
     let mut farm = Plan::default().nodes(3).agents(2).start();
     let leader = farm.leader();
     for through in 0..3 {
@@ -74,13 +74,13 @@ fn a_dead_first_endpoint_causes_little_delay() {
     farm.kill_node_at(follower);
     let endpoints: Vec<String> = (0..3).map(|at| farm.nodes[(follower + at) % 3].endpoint()).collect();
     let took = |endpoints: &[String]| {
-        let asked = ["--cluster", &endpoints.join(","), "projects"];
-        run(&mut farm.cli_command_as(&farm.admin_context(), &asked)).ok().took
+        let args = ["--cluster", &endpoints.join(","), "projects"];
+        run(&mut farm.cli_command_as(&farm.admin_context(), &args)).ok().took
     };
     // An attempt's timeout is 4 s. Compared with the same command without the dead node, and more than once, since a busy machine may
     // delay any single run.
-    let is_waited_for = |_| took(&endpoints) > took(&endpoints[1..]) + std::time::Duration::from_secs(3);
-    assert!(!(0..5).all(is_waited_for), "the next endpoint is asked late");
+    let is_delayed = |_| took(&endpoints) > took(&endpoints[1..]) + std::time::Duration::from_secs(3);
+    assert!(!(0..5).all(is_delayed), "the next endpoint is tried too late");
 }
 
 #[test]
@@ -89,8 +89,8 @@ fn leadership_is_handed_over_through_any_node() {
     let (leader, follower) = (farm.leader(), farm.follower());
     let id = farm.node_id(follower);
     let ran = farm.cli_through(follower, &["cluster", "transfer-leader", &id, "-o", "json"]).ok();
-    let said = ran.json();
-    assert_eq!((&said["kind"], said["leader"].to_string()), (&"Leader".into(), id.clone()), "{ran}");
+    let result = ran.json();
+    assert_eq!((&result["kind"], result["leader"].to_string()), (&"Leader".into(), id.clone()), "{ran}");
     assert_eq!(farm.await_another_leader(leader), follower);
     farm.cli(&["cluster", "transfer-leader", &id]).ok();
     farm.cli(&["cluster", "transfer-leader", "99"]).refused(3, &["99", "cluster status"]);
@@ -100,7 +100,7 @@ fn leadership_is_handed_over_through_any_node() {
 }
 
 #[test]
-fn admin_commands_answer_in_both_shapes_and_refuse_with_three_lines() {
+fn admin_commands_print_json_or_text_and_refuse_with_three_lines() {
     let farm = Plan::default().nodes(1).agents(1).start();
     farm.project("demo");
     farm.cli(&["cluster", "remove", "1"]).refused(5, &["last"]);
@@ -117,7 +117,7 @@ fn admin_commands_answer_in_both_shapes_and_refuse_with_three_lines() {
     let off = farm.cli(&["cluster", "maintenance", "--end"]).ok();
     assert!(off.stdout.contains("no maintenance"), "{off}");
     let time = farm.cli(&["cluster", "clock", "reset"]).ok();
-    assert!(time.stdout.contains("the cluster's time is"), "a time that is right may be set as well: {time}");
+    assert!(time.stdout.contains("the cluster's time is"), "a correct time can be reset too: {time}");
 
     let runner = farm.running("demo", &[], &["sleep", "100000"]);
     farm.cli(&["runners", "declare-dead", &runner]).refused(5, &["kill"]);
@@ -127,7 +127,7 @@ fn admin_commands_answer_in_both_shapes_and_refuse_with_three_lines() {
     assert!(drained[0]["draining"] == true && drained[0]["cordoned"] == true, "{drained:?}");
     let back = farm.cli(&["hosts", "uncordon", "host-0", "-o", "json"]).ok().items("HostList");
     assert!(back[0]["draining"] == false && back[0]["cordoned"] == false, "{back:?}");
-    assert_eq!(farm.runner(&runner)["state"], "running", "a kept runner is not moved by a drain");
+    assert_eq!(farm.runner(&runner)["state"], "running", "a drain must not move a `keep` runner");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_lost_runner_and_its_host_are_declared_dead() {
 }
 
 #[test]
-fn p9_a_hold_is_taken_shown_and_bounded() {
+fn p9_a_hold_is_accepted_shown_and_limited() {
     let farm = Plan::default().agents(1).start();
     farm.project("demo");
     let flags = ["--on-disconnect", "stop", "--hold", "90s"];
@@ -178,10 +178,10 @@ fn a_snapshot_is_a_private_file_from_any_node_and_overwrites_nothing() {
     let file = farm.path("backup");
     let name = file.to_string_lossy().into_owned();
     let follower = farm.follower();
-    let said = farm.cli_through(follower, &["cluster", "snapshot", &name, "-o", "json"]).ok().json();
-    assert_eq!(said["kind"], "Snapshot", "{said}");
+    let result = farm.cli_through(follower, &["cluster", "snapshot", &name, "-o", "json"]).ok().json();
+    assert_eq!(result["kind"], "Snapshot", "{result}");
     let metadata = std::fs::metadata(&file).expect("the file");
-    assert_eq!(Some(metadata.len()), said["bytes"].as_u64());
+    assert_eq!(Some(metadata.len()), result["bytes"].as_u64());
     assert_eq!(std::os::unix::fs::PermissionsExt::mode(&metadata.permissions()) & 0o777, 0o600);
     farm.cli(&["cluster", "snapshot", &name]).refused(5, &["exists"]);
     farm.cli(&["cluster", "snapshot", "/nonexistent/x"]).refused(1, &["directory"]);

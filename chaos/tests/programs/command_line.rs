@@ -21,7 +21,7 @@ fn read_by_python(farm: &LocalFarm, text: &str, expression: &str) -> Value {
 }
 
 #[test]
-fn listings_have_every_format_and_texts_stay_text_in_each() {
+fn listings_support_every_format_and_escape_hostile_text_in_each() {
     let farm = LocalFarm::start();
     farm.project("web");
     farm.project("no");
@@ -31,8 +31,8 @@ fn listings_have_every_format_and_texts_stay_text_in_each() {
     farm.cli(&words("budget set daily 5M")).ok();
     let printed = |line: &str, format: &str| {
         let printed = farm.cli(&[&words(line)[..], &["-o", format]].concat()).ok().stdout;
-        let is_active = |c: char| (c.is_control() && c != '\n') || c == '\u{202e}';
-        assert!(!printed.replace("\r\n", "\n").contains(is_active), "{line} -o {format}: {printed:?}");
+        let is_unsafe = |c: char| (c.is_control() && c != '\n') || c == '\u{202e}';
+        assert!(!printed.replace("\r\n", "\n").contains(is_unsafe), "{line} -o {format}: {printed:?}");
         printed
     };
     for (line, first) in [
@@ -86,7 +86,7 @@ fn listings_have_every_format_and_texts_stay_text_in_each() {
 }
 
 #[test]
-fn the_shell_is_offered_live_names() {
+fn shell_completion_offers_names_from_the_cluster() {
     let farm = LocalFarm::start();
     farm.project("web");
     farm.running("web", &words("--workspace scratch"), &["sleep", "100000"]);

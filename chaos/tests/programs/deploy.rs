@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use stratavore_chaos::binaries::Binaries;
 
-/// Exposure that `systemd-analyze security` may find, in tenths. The node needs next to nothing (1.2 when written).
+/// Highest exposure score allowed from `systemd-analyze security`, in tenths. The node needs few privileges (1.2 when written).
 const NODE_EXPOSURE_MAX: u32 = 15;
 /// Any restriction on the agent applies to every runner, so the agent stays more open (5.3 when written).
 const AGENT_EXPOSURE_MAX: u32 = 55;
@@ -49,8 +49,8 @@ fn units_verify_with_the_real_programs() {
         let program = program.to_str().expect("a path in UTF-8");
         let path = dir.path().join(name);
         fs::write(&path, text.replace(installed, program)).expect("write the unit");
-        let said = succeeds(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&path));
-        assert_eq!(said.trim(), "", "{name}");
+        let output = succeeds(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&path));
+        assert_eq!(output.trim(), "", "{name}");
     }
 }
 
@@ -71,7 +71,7 @@ fn stopping_the_agents_unit_spares_its_runners() {
     for line in ["KillMode=process", "Delegate=yes", "OOMPolicy=continue", "RuntimeDirectoryPreserve=yes"] {
         assert!(text.lines().any(|found| found == line), "{line} is missing");
     }
-    assert!(!text.contains("PrivateTmp=yes"), "another /tmp at each start loses what is in the old one");
+    assert!(!text.contains("PrivateTmp=yes"), "with a private /tmp, each restart would lose its contents");
 }
 
 fn examples() -> Vec<PathBuf> {
@@ -103,10 +103,10 @@ fn the_agent_accepts_every_example() {
         let mut command = Command::new(Binaries::locate().agent());
         command.env("STRATAVORE_LISTEN", "10.0.0.1").args(["run", "--data-dir"]).arg(nowhere.path());
         let output = run(command.arg("--config").arg(&path));
-        let said = String::from_utf8_lossy(&output.stderr);
-        // It gets past its configuration and finds that the directory has joined nothing.
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        // The agent accepts the configuration, then fails because it has not joined a cluster.
         let name = path.file_name().and_then(|name| name.to_str()).expect("a file name");
-        assert!(!output.status.success() && !said.contains(name) && said.contains("join"), "{said}");
+        assert!(!output.status.success() && !stderr.contains(name) && stderr.contains("join"), "{stderr}");
     }
 }
 
@@ -122,14 +122,14 @@ fn the_full_example_names_every_key_with_its_default() {
     }
     let defaults = show(empty.path(), &[]);
     for line in show(&example, &[]).lines() {
-        // What `init` records is null by default; the example says which numbers that are.
+        // Ports default to null, meaning those that `init` recorded. The example shows the actual numbers.
         let is_recorded = line.contains("_port = ");
         assert!(is_recorded || defaults.lines().any(|default| default == line), "not the default: {line}");
     }
 }
 
 #[test]
-fn rules_and_alerts_do_what_they_say() {
+fn prometheus_rules_and_alerts_pass_their_tests() {
     let dir = deploy().join("prometheus");
     succeeds(Command::new("promtool").args(["check", "rules", "rules.yaml"]).current_dir(&dir));
     succeeds(Command::new("promtool").args(["test", "rules", "rules_test.yaml"]).current_dir(&dir));

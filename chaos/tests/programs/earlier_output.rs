@@ -1,4 +1,4 @@
-//! The output of earlier starts can be read for as long as their hosts keep it, whatever ended them.
+//! Tests that the output of a runner's earlier starts can be read for as long as the host keeps it, however they ended.
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::LocalFarm;

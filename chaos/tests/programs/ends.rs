@@ -40,7 +40,7 @@ fn a_runner_restarts_after_an_outage_of_all_nodes_that_exceeds_its_hold() {
     let (mut farm, runner, before) = with_restartable_work();
     let pid = farm.pid_of(&runner);
     farm.kill_node();
-    eventually_true("its deadline to end it", SOON, || !is_alive(pid));
+    eventually_true("the process to be killed when its hold expires", SOON, || !is_alive(pid));
     farm.start_node();
     let after = await_restart(&farm, &runner, &before);
     assert_eq!(after["restarts"], 1, "{after}");
@@ -80,8 +80,8 @@ fn a_missing_directory_is_an_error_at_once_and_restartable_work_waits_for_it() {
     farm.project("demo");
     let missing = farm.path("later");
     let workdir = ["--workdir", missing.to_str().unwrap()];
-    let kept = text(&farm.launch("demo", &workdir, &["sleep", "100000"]), "id");
-    let failed = farm.await_runner(&kept, "failed");
+    let keep_runner = text(&farm.launch("demo", &workdir, &["sleep", "100000"]), "id");
+    let failed = farm.await_runner(&keep_runner, "failed");
     assert_eq!(failed["exit"]["reason"], "workdir_missing", "{failed}");
 
     let flags = [&workdir[..], &STOP[..]].concat();
@@ -93,5 +93,5 @@ fn a_missing_directory_is_an_error_at_once_and_restartable_work_waits_for_it() {
     farm.await_runner(&runner, "running");
     farm.cli(&["kill", &runner]).ok();
     std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(farm.runner(&runner)["state"], "terminated", "somebody ended it");
+    assert_eq!(farm.runner(&runner)["state"], "terminated", "a runner that a user killed must not restart");
 }

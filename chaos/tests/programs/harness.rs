@@ -11,7 +11,7 @@ use stratavore_chaos::numbered::{assert_whole, total};
 use stratavore_chaos::terminal::Terminal;
 use stratavore_chaos::tmux::Tmux;
 
-/// A drawing program that has been silent for so long has finished drawing.
+/// A program that has written nothing for this long is assumed to have finished drawing.
 const QUIET: Duration = Duration::from_millis(300);
 const PROBE: &str = env!("CARGO_BIN_EXE_stratavore-probe");
 
@@ -27,7 +27,7 @@ fn on_terminal(program: &str, arguments: &[&str], rows: u16, cols: u16) -> Termi
 }
 
 #[test]
-fn a_program_on_a_terminal_sees_its_size_its_keys_and_its_end() {
+fn the_terminal_passes_on_its_size_typed_keys_and_the_exit_code() {
     let mut shell = on_terminal("/bin/sh", &[], 30, 90);
     shell.shows("outer>");
     assert!(shell.is_cooked());
@@ -85,16 +85,16 @@ fn numbered_lines_arrive_whole() {
 }
 
 /// Checks that a program looks the same in the harness's terminal and in tmux, which the tests of `attach` rely on.
-fn agrees_with_tmux(command: &[&str], keys: &[&[u8]], settled: &str) {
+fn agrees_with_tmux(command: &[&str], keys: &[&[u8]], ready_text: &str) {
     let home = tempfile::tempdir().expect("a directory");
     let Some(reference) = Tmux::start(home.path(), "xterm-256color", command, 33, 101) else {
         return eprintln!("not tested: tmux is not installed");
     };
     let native = on_terminal(command[0], &command[1..], 33, 101);
-    native.shows(settled);
+    native.shows(ready_text);
     eventually("the reference to draw", SOON, || {
         let grid = reference.grid();
-        if grid.lines().iter().any(|l| l.contains(settled)) { Ok(()) } else { Err(grid) }
+        if grid.lines().iter().any(|l| l.contains(ready_text)) { Ok(()) } else { Err(grid) }
     });
     for key in keys {
         native.type_bytes(key);
@@ -103,7 +103,7 @@ fn agrees_with_tmux(command: &[&str], keys: &[&[u8]], settled: &str) {
         reference.settles(QUIET);
     }
     eventually("equal screens", SOON, || native.grid().difference(&reference.grid()).map_or(Ok(()), Err));
-    // And it notices one key more: a deleted character in vim, a highlighted column in top.
+    // The comparison must detect a single extra key: `x` deletes a character in vim and highlights a column in top.
     native.type_bytes(b"x");
     eventually("a difference", SOON, || native.grid().difference(&reference.grid()).ok_or("still the same"));
 }
@@ -138,48 +138,49 @@ fn top_looks_the_same_on_our_terminal_and_in_tmux() {
     outcome.unwrap();
 }
 
-/// The result of a TCP connection from a member, as the shell reports it; empty on success.
+/// Opens a TCP connection from the network member `from`. Returns the shell's error, or an empty string on success.
 fn connecting(network: &Network, from: &str, to: (IpAddr, u16)) -> String {
     let mut shell = network.command(from, Path::new("timeout"));
     let output = shell
         .args(["2", "bash", "-c", &format!("exec 3<>/dev/tcp/{}/{}", to.0, to.1)])
         .output()
         .expect("run a shell");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() { String::new() } else { format!("no: {said}") }
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.success() { String::new() } else { format!("no: {stderr}") }
 }
 
 #[test]
-fn a_pulled_cable_cuts_one_member_off_and_parted_members_see_only_others() {
+fn a_cut_isolates_one_member_and_a_partition_separates_only_the_two_members() {
     if !Network::is_possible() {
         return eprintln!("not tested: making networks needs root");
     }
     let mut network = Network::create();
     let (_, one) = network.join("one");
     let (_, two) = network.join("two");
-    assert_eq!(network.join("one").1, one, "a member joins once");
+    assert_eq!(network.join("one").1, one, "joining again returns the same address");
     let IpAddr::V4(address) = one else { panic!("{one}") };
     let [a, b, c, _] = address.octets();
     let outside = TcpListener::bind((IpAddr::from([a, b, c, 1]), 0)).unwrap();
     let outside = (outside.local_addr().unwrap().ip(), outside.local_addr().unwrap().port(), outside);
     let outside = |network: &Network, from| connecting(network, from, (outside.0, outside.1));
-    let nobody_listens = |network: &Network| connecting(network, "one", (two, 9)).contains("refused");
+    // Nothing listens on this port, so "connection refused" proves that `two` is reachable.
+    let reaches_two = |network: &Network| connecting(network, "one", (two, 9)).contains("refused");
 
     assert_eq!(outside(&network, "one"), "");
-    assert!(nobody_listens(&network), "one does not reach two");
+    assert!(reaches_two(&network), "one does not reach two");
     network.cut("one");
     assert_ne!(outside(&network, "one"), "");
     assert_eq!(outside(&network, "two"), "");
     network.heal("one");
-    eventually("the cable to work again", SOON, || {
-        let said = outside(&network, "one");
-        if said.is_empty() { Ok(()) } else { Err(said) }
+    eventually("the link to work again", SOON, || {
+        let error = outside(&network, "one");
+        if error.is_empty() { Ok(()) } else { Err(error) }
     });
     network.part("one", "two");
-    assert!(!nobody_listens(&network), "one still reaches two");
+    assert!(!reaches_two(&network), "one still reaches two");
     assert_eq!(outside(&network, "one"), "");
     network.join_again("one", "two");
-    eventually("the parted to meet again", SOON, || {
-        if nobody_listens(&network) { Ok(()) } else { Err("apart") }
+    eventually("the partition to heal", SOON, || {
+        if reaches_two(&network) { Ok(()) } else { Err("still partitioned") }
     });
 }

@@ -15,22 +15,24 @@ fn farm(nodes: usize) -> LocalFarm {
     farm
 }
 
-/// Waits until `name` is ready, and what is left of its lease is as `wanted`.
+/// Waits until `name` is ready, and the milliseconds left of its lease satisfy `wanted`.
 fn await_lease(farm: &LocalFarm, name: &str, what: &str, wanted: impl Fn(u64) -> bool) -> Value {
     eventually(what, SOON, || {
         let hosts = farm.cli_until_ok(&["hosts", "-o", "json"]).items("HostList");
         let host = hosts.into_iter().find(|host| host["name"] == name).unwrap();
-        let holds = host["state"] == "ready" && host["lease_ms_left"].as_u64().is_some_and(&wanted);
-        if holds { Ok(host) } else { Err(host) }
+        let satisfied = host["state"] == "ready" && host["lease_ms_left"].as_u64().is_some_and(&wanted);
+        if satisfied { Ok(host) } else { Err(host) }
     })
 }
 
 fn await_pause(farm: &LocalFarm, name: &str) -> Value {
-    await_lease(farm, name, "a pause of ten periods", |left| left < LEASE.ttl_ms - 10 * LEASE.renew_ms)
+    await_lease(farm, name, "ten renewal periods without a renewal", |left| {
+        left < LEASE.ttl_ms - 10 * LEASE.renew_ms
+    })
 }
 
 #[test]
-fn p5_an_idle_host_pauses_takes_work_and_is_missed_when_it_dies() {
+fn p5_an_idle_host_renews_less_often_accepts_work_and_becomes_unreachable_when_it_dies() {
     let mut farm = farm(1);
     let host = await_pause(&farm, "host-0");
     let first = farm.running("demo", &["--host", "host-0", "--on-disconnect", "stop"], &["sleep", "1000"]);
@@ -48,7 +50,7 @@ fn p5_an_idle_host_pauses_takes_work_and_is_missed_when_it_dies() {
 }
 
 #[test]
-fn p17_an_idle_host_leaves_a_dead_gateway_and_starts_what_has_waited() {
+fn p17_an_idle_host_leaves_a_dead_gateway_and_starts_the_waiting_runner() {
     let mut farm = farm(3);
     await_pause(&farm, "host-0");
     let gateway = farm.gateway("host-0");

@@ -1,4 +1,4 @@
-//! `--isolation user`. The hosts have their own files and processes, so a runner finds nothing but its own cluster's.
+//! Tests `--isolation user`. The hosts have their own files and processes, so a runner sees only those of its own test cluster.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,8 +15,8 @@ use stratavore_chaos::spawned::Spawned;
 
 use super::roles::{person, words};
 
-/// Two hosts whose programs every user can run, project `web`, and a colleague `bob`. Without root's rights, prints a notice and returns
-/// None.
+/// Starts a farm with two hosts whose programs every user can run, the project `web`, and a second user `bob`. When not run as
+/// root, prints a notice and returns `None`.
 pub(super) fn farm() -> Option<SessionFarm> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: only an agent that is root offers --isolation user");
@@ -40,7 +40,7 @@ pub(super) fn farm() -> Option<SessionFarm> {
     Some(farm)
 }
 
-/// A script of root's among a host's files.
+/// Runs a shell script as root in the directory that holds the files of host `at`, and returns its output.
 #[track_caller]
 fn on(farm: &SessionFarm, at: usize, script: &str) -> String {
     farm.laptop(&format!("cd {}; {script}", farm.disk(at).display()))
@@ -50,7 +50,7 @@ fn bob(farm: &SessionFarm, arguments: &[&str]) -> Ran {
     run(&mut farm.cli_command_as(&farm.path("bob.yaml"), arguments))
 }
 
-/// What a plain command of bob's prints on host-0.
+/// Launches a shell script as bob on host-0, waits for it to end, and returns its output.
 #[track_caller]
 pub(super) fn bob_runs(farm: &SessionFarm, flags: &str, script: &str) -> String {
     let line = format!("launch web -o json --no-tty --host host-0 --workdir / {flags} -- sh -c");
@@ -59,8 +59,8 @@ pub(super) fn bob_runs(farm: &SessionFarm, flags: &str, script: &str) -> String 
     farm.cli(&["logs", &id]).ok().stdout
 }
 
-/// Lists the files and processes of its host that contain one of the test's made-up values; the script itself does not spell out the
-/// value.
+/// Returns a script that lists the files and processes on its host that match `pattern`. Callers write patterns like `made-u[p]`
+/// so that the script does not match its own text.
 fn search(farm: &SessionFarm, pattern: &str) -> String {
     let places = format!("{} /run /proc/[0-9]*/environ /proc/[0-9]*/cmdline", farm.root().display());
     format!("grep -rlsD skip --exclude-dir=bin '{pattern}' {places} || true")
@@ -79,31 +79,32 @@ fn claude_works_and_moves_under_an_account_and_no_runner_finds_a_key_or_a_collea
     let uid = farm.beside(&name, "cat who");
     assert!(uid != "0\n" && uid == farm.beside(&name, "id -u"), "{uid}");
 
-    let (all, typed) = (search(&farm, r"made-u[p]\|the-admin[s]"), "-e ANTHROPIC_API_KEY=made-up-typed");
-    assert_eq!(bob_runs(&farm, &format!("--isolation user {typed}"), &all), "");
-    let found = bob_runs(&farm, "--isolation process", &all);
+    let (find_all, key_flag) =
+        (search(&farm, r"made-u[p]\|the-admin[s]"), "-e ANTHROPIC_API_KEY=made-up-typed");
+    assert_eq!(bob_runs(&farm, &format!("--isolation user {key_flag}"), &find_all), "");
+    let found = bob_runs(&farm, "--isolation process", &find_all);
     for place in ["keys/OPENAI_API_KEY", "/environ", "tree/work", "home/work", "tmp/work", ".journal"] {
         assert!(found.contains(place), "the same search without isolation finds {place}: {found}");
     }
-    assert!(bob_runs(&farm, typed, &keys).contains("/environ"));
+    assert!(bob_runs(&farm, key_flag, &keys).contains("/environ"));
     let data = farm.path("host-0").display().to_string();
     let sockets = on(&farm, 0, "cat host-0/sockets");
-    let doors = format!(
+    let enter_dirs = format!(
         "for dir in {data} {data}/proxy {data}/keys {sockets}; do cd $dir 2>/dev/null && pwd; done; id -u"
     );
-    let bobs = bob_runs(&farm, "--isolation user", &doors);
-    assert!(bobs.trim().parse::<u32>().is_ok_and(|bobs| bobs != 0) && bobs != uid, "{bobs}");
+    let output = bob_runs(&farm, "--isolation user", &enter_dirs);
+    assert!(output.trim().parse::<u32>().is_ok_and(|bob_uid| bob_uid != 0) && output != uid, "{output}");
 
     farm.cli(&["move", &name, "--to", "host-1"]).ok();
     farm.await_session(&name, "idle", |session| session["state"] == "idle");
     farm.turn(&name, "run: rm work");
     assert!(farm.request_with("rm work").contains("the-admins-work"));
     farm.cli(&["rewind", &name, "--to", "1"]).ok();
-    assert_eq!(farm.beside(&name, "stat -c %u work"), uid, "a person has one number on all hosts");
+    assert_eq!(farm.beside(&name, "stat -c %u work"), uid, "a person has the same uid on all hosts");
     farm.rest(&name);
     farm.exact_bill("host");
     farm.cli(&["sessions", "delete", &name]).ok();
-    eventually_true("the accounts to be rid of it", SOON, || {
+    eventually_true("the session's files to be deleted from the accounts", SOON, || {
         (0..2).all(|at| {
             on(&farm, at, "find accounts/*/admin/sessions accounts/*/admin/stays -mindepth 1 || true")
                 .is_empty()
@@ -112,7 +113,7 @@ fn claude_works_and_moves_under_an_account_and_no_runner_finds_a_key_or_a_collea
 }
 
 #[test]
-fn a_project_requires_it_and_each_person_gets_a_tree_of_their_own() {
+fn a_project_can_require_isolation_and_each_person_gets_their_own_tree() {
     let Some(farm) = farm() else { return };
     farm.laptop(&format!("cp -a . {0}; chmod -R a+rX {0}", farm.disk(0).join("work").display()));
     bob(&farm, &words("projects set web --isolation user")).refused(4, &["operator"]);
@@ -124,17 +125,17 @@ fn a_project_requires_it_and_each_person_gets_a_tree_of_their_own() {
 
     // Host-1 gets the directory from host-0.
     let word = format!("100000.{}", std::process::id());
-    let stays = format!("setsid sleep {word} & exec sleep 100000");
+    let script = format!("setsid sleep {word} & exec sleep 100000");
     for (name, host) in [("here", "host-0"), ("there", "host-1")] {
         let id = farm.running(
             "web",
             &["--workspace", "worktree", "--name", name, "--host", host],
-            &["sh", "-c", &stays],
+            &["sh", "-c", &script],
         );
         assert_eq!(farm.runner(&id)["isolation"], "user");
-        let mine =
+        let check_owner =
             "echo more >>README; git branch --show-current; echo $USER >/dev/stdout; test -O README -a -O ~";
-        assert_eq!(farm.beside(name, mine), format!("stratavore/{name}\nsv-admin\n"));
+        assert_eq!(farm.beside(name, check_owner), format!("stratavore/{name}\nsv-admin\n"));
     }
     assert_eq!(on(&farm, 0, "cat work/README"), "first\n");
     farm.cli(&["cp", "README", "here:copy"]).ok();
@@ -145,31 +146,32 @@ fn a_project_requires_it_and_each_person_gets_a_tree_of_their_own() {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let line = format!("forward here {} -o json", server.local_addr().unwrap().port());
     let forward = Spawned::start("forward", &mut farm.cli_command(&words(&line)), &farm.path("logs/forward"));
-    let told: serde_json::Value = eventually("its address", SOON, || serde_json::from_str(&forward.log()));
-    let (mut client, mut heard) = (TcpStream::connect(text(&told, "address")).unwrap(), [0; 2]);
+    let printed: serde_json::Value =
+        eventually("`forward` to print its address", SOON, || serde_json::from_str(&forward.log()));
+    let (mut client, mut received) = (TcpStream::connect(text(&printed, "address")).unwrap(), [0; 2]);
     server.accept().unwrap().0.write_all(b"hi").unwrap();
-    client.read_exact(&mut heard).unwrap();
-    assert_eq!(&heard, b"hi");
+    client.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"hi");
 
     farm.beside("here", "echo 'unknown-to-others: 1' >.stratavore.yaml");
     let peek = format!("launch web --host host-0 --workdir {} -- true", farm.beside("here", "pwd"));
     assert!(!bob(&farm, &words(&peek)).ok().stderr.contains("unknown"));
 
-    // A colleague who works there leaves none of their secrets with that account.
+    // Bob's `exec` in the admin's session runs under the admin's account, so it must not get bob's secrets.
     farm.laptop("echo bobs-own >../secret");
     let mut set = farm.cli_command_as(&farm.path("bob.yaml"), &words("secrets set NOTE"));
     assert!(set.stdin(fs::File::open(farm.path("secret")).unwrap()).output().unwrap().status.success());
-    let whose = ["exec", "here", "--", "sh", "-c", "echo $USER $NOTE; tail -n1 README"];
-    assert_eq!(bob(&farm, &whose).ok().stdout, "sv-admin\nmore\n");
+    let show_user = ["exec", "here", "--", "sh", "-c", "echo $USER $NOTE; tail -n1 README"];
+    assert_eq!(bob(&farm, &show_user).ok().stdout, "sv-admin\nmore\n");
 
     signal(farm.agent_pid(0), Signal::KILL);
-    eventually_true("both to have started", SOON, || with_argument(&word).len() == 2);
+    eventually_true("both background processes to start", SOON, || with_argument(&word).len() == 2);
     farm.rest("here");
     farm.rest("there");
-    assert!(with_argument(&word).is_empty(), "the fence holds");
+    assert!(with_argument(&word).is_empty(), "the background processes were killed with their runners");
     bob(&farm, &words("resume here --host host-0")).ok();
     farm.await_session("here", "running", |session| session["state"] == "running");
-    assert_eq!(bob(&farm, &whose).ok().stdout, "sv-bob bobs-own\nmore\n");
+    assert_eq!(bob(&farm, &show_user).ok().stdout, "sv-bob bobs-own\nmore\n");
 }
 
 #[test]
@@ -197,7 +199,7 @@ fn the_agent_follows_no_link_and_no_path_with_more_rights_than_the_account() {
     assert_eq!(on(&farm, 0, "ls closed; cat closed/file"), "file\nworkspace: {of-root: 1}\n");
     assert_eq!(on(&farm, 0, "find accounts/*/admin/sessions -user root"), "");
 
-    // Neither the host that has a directory nor the one that lends it copies what the account cannot read.
+    // A directory that the account cannot read is not copied, whether the session runs on the directory's host or on another.
     for (name, host, cause) in [("near", "host-0", "let uid"), ("far", "host-1", "workdir_missing")] {
         let flags =
             format!("--isolation user --workspace worktree --workdir {closed} --name {name} --host {host}");
@@ -210,8 +212,8 @@ fn the_agent_follows_no_link_and_no_path_with_more_rights_than_the_account() {
         "launch web --isolation user --host host-0 --name shut --workdir {closed} -- true"
     )))
     .ok();
-    eventually_true("its reason", SOON, || {
-        farm.cli(&words("describe shut")).stdout.contains("open it to the")
+    eventually_true("`describe` to explain the failure", SOON, || {
+        farm.cli(&words("describe shut")).stdout.contains("give the command's Unix user")
     });
 }
 
@@ -235,7 +237,7 @@ fn a_host_without_roots_rights_says_so_and_gets_no_isolated_runner() {
     assert!(
         farm.cli(&words("explain web-1 -o json")).ok().stdout.contains("does not offer --isolation user")
     );
-    farm.cli(&words("launch web --isolation user --no-queue -- true")).refused(6, &["no host"]);
+    farm.cli(&words("launch web --isolation user --no-queue -- true")).refused(6, &["no ready host"]);
     let doctor = farm.cli(&words("doctor -o json")).stdout;
     assert!(doctor.contains("isolation: process only") && doctor.contains("keys of the host"), "{doctor}");
 }

@@ -10,7 +10,7 @@ use stratavore_chaos::processes::{is_alive, with_argument};
 use stratavore_chaos::ran::{Ran, run};
 use stratavore_chaos::spawned::Spawned;
 
-/// `stratavore login` of a second person with a home of their own.
+/// Runs `stratavore login` as `person`, who has a separate configuration directory.
 fn login(farm: &LocalFarm, token: &Path, person: &str) -> Ran {
     let server = format!("127.0.0.1:{}", farm.ports().join);
     let mut command = farm.bare_command(&["login", "--server", &server, "--name", "work", "--token-file"]);
@@ -47,7 +47,7 @@ fn a_second_person_logs_in_and_works() {
     assert_eq!(launched.items("RunnerList").len(), 1);
     let contexts = farm.path("second").join("stratavore/contexts.yaml");
     let mode = std::os::unix::fs::PermissionsExt::mode(&fs::metadata(&contexts).unwrap().permissions());
-    assert_eq!(mode & 0o077, 0, "a private key that others may read");
+    assert_eq!(mode & 0o077, 0, "other users can read the private key");
     let key = |file: &Path| {
         let text = fs::read_to_string(file).unwrap();
         text.lines()
@@ -100,7 +100,7 @@ fn a_token_of_another_cluster_is_refused_before_its_secret_is_sent() {
     let foreign = Plan::default().agents(0).start();
     let token = foreign.token("host", &[]);
     refused_join(&farm, &token, &["another cluster"]);
-    // The secret never left: in its own cluster the token is as good as new.
+    // The secret was never sent, so the token is still valid in its own cluster.
     foreign.try_join("rightful", &foreign.path("rightful"), &token, &[]).ok();
 }
 
@@ -120,7 +120,7 @@ fn a_token_of_another_role_a_made_up_and_a_mangled_one_are_refused() {
     refused_join(&farm, &made_up, &["token"]);
     let wrong_secret = write(&farm, "wrong", &format!("{}0000000000", &text[..text.len() - 10]));
     refused_join(&farm, &wrong_secret, &["token"]);
-    // The right secret still works: guessing consumes nothing.
+    // The right secret still works: wrong guesses do not use up the token.
     farm.try_join("rightful", &farm.path("rightful"), &host, &[]).ok();
     let mangled = write(&farm, "mangled", "svt1.host.nonsense");
     farm.try_join("newcomer", &farm.path("x"), &mangled, &[]).refused(2, &["token"]);
@@ -143,11 +143,11 @@ fn a_secret_is_never_written_to_a_log_or_a_data_directory_of_the_node() {
     farm.try_join("second", &farm.path("second"), &token, &[]).ok();
     fs::remove_file(&token).unwrap();
     let found = run(farm.command(Path::new("grep")).args(["-rl", &secret]).arg(farm.root()));
-    assert_eq!(found.stdout, "", "the secret lies on disk");
+    assert_eq!(found.stdout, "", "the secret was found on disk");
 }
 
 #[test]
-fn a_host_with_runners_is_removed_only_by_force_and_then_cut_at_once() {
+fn a_host_with_runners_is_removed_only_by_force_and_then_disconnected_at_once() {
     let mut farm = LocalFarm::start();
     farm.project("demo");
     let word = format!("removed-{}", uuid::Uuid::new_v4().simple());
@@ -155,7 +155,7 @@ fn a_host_with_runners_is_removed_only_by_force_and_then_cut_at_once() {
     let script =
         format!("trap '' TERM INT HUP; (setsid {0} hold {word} &); exec {0} hold {word}", probe.display());
     let runner = farm.running("demo", &[], &["sh", "-c", &script]);
-    eventually_true("both holders to run", SOON, || with_argument(&word).len() == 2);
+    eventually_true("both `probe hold` processes to run", SOON, || with_argument(&word).len() == 2);
     farm.cli(&["hosts", "remove", "host-0"]).refused(5, &["runner", "--force"]);
     assert_eq!(farm.runner(&runner)["state"], "running", "a refusal changes nothing");
     farm.cli(&["hosts", "remove", "host-0", "--force"]).ok();
@@ -164,9 +164,9 @@ fn a_host_with_runners_is_removed_only_by_force_and_then_cut_at_once() {
     let agent_pid = agent.pid();
     agent.wait();
     assert!(!is_alive(agent_pid));
-    let ended = farm
-        .await_runner_that(&runner, "to be ended", |r| r["state"] == "terminated" || r["state"] == "failed");
-    // P18: a kept runner ends by an audited close of its record.
+    let ended =
+        farm.await_runner_that(&runner, "to end", |r| r["state"] == "terminated" || r["state"] == "failed");
+    // P18: removing the host closes the record of a `keep` runner, and this is audited.
     assert_eq!(ended["reason"], "lost_with_host", "{ended}");
     let queued = farm.launch("demo", &[], &["true"]);
     assert_eq!(queued["state"], "pending", "nothing is placed on a removed host: {queued}");
@@ -176,7 +176,7 @@ fn a_host_with_runners_is_removed_only_by_force_and_then_cut_at_once() {
 }
 
 #[test]
-fn a_removed_host_cannot_come_back_with_its_old_key_while_it_was_away() {
+fn a_host_removed_while_offline_cannot_reconnect_with_its_old_key() {
     let mut farm = LocalFarm::start();
     farm.kill_agent(0);
     farm.cli_until_ok(&["hosts", "remove", "host-0", "--force"]);
@@ -184,7 +184,11 @@ fn a_removed_host_cannot_come_back_with_its_old_key_while_it_was_away() {
     let agent = farm.agents[0].process.as_mut().unwrap();
     let status = agent.wait();
     assert!(!status.success(), "a removed agent ended with {status}");
-    assert!(agent.log().to_lowercase().contains("removed"), "it does not say why:\n{}", agent.log());
+    assert!(
+        agent.log().to_lowercase().contains("removed"),
+        "the agent does not log why it exited:\n{}",
+        agent.log()
+    );
     let hosts = farm.cli(&["hosts", "-o", "json"]).ok().items("HostList");
     assert!(hosts.iter().all(|h| h["name"] != "host-0" || h["state"] == "removed"), "{hosts:?}");
 }
@@ -199,7 +203,7 @@ fn a_second_agent_on_one_data_directory_is_refused() {
 }
 
 #[test]
-fn a_cloned_data_directory_does_not_make_two_of_one_host() {
+fn a_cloned_data_directory_does_not_duplicate_the_host() {
     let mut farm = LocalFarm::start();
     farm.project("demo");
     let runner = farm.running("demo", &[], &["sleep", "100000"]);
@@ -209,14 +213,14 @@ fn a_cloned_data_directory_does_not_make_two_of_one_host() {
     let mut command = farm.command(&farm.binaries().agent());
     command.arg("run").arg("--data-dir").arg(&clone);
     let mut second = Spawned::start("clone", &mut command, &farm.path("logs/clone.log"));
-    // Whatever becomes of the clone: the runner is not run twice and not stopped.
+    // Whatever happens to the cloned agent, the runner must be neither started twice nor stopped.
     let shims = farm.shims().len();
-    eventually_true("the clone to be turned away or ended", SOON, || {
-        let said = second.log().to_lowercase();
+    eventually_true("the cloned agent to be rejected or to exit", SOON, || {
+        let log = second.log().to_lowercase();
         second.ended().is_some()
-            || said.contains("duplicate")
-            || said.contains("another")
-            || said.contains("superseded")
+            || log.contains("duplicate")
+            || log.contains("another")
+            || log.contains("superseded")
     });
     assert!(is_alive(pid), "a cloned agent stopped the runner");
     assert_eq!(farm.shims().len(), shims, "a cloned agent started the runner again");
@@ -228,7 +232,7 @@ fn a_cloned_data_directory_does_not_make_two_of_one_host() {
 }
 
 #[test]
-fn one_host_name_is_given_once() {
+fn a_duplicate_host_name_is_refused() {
     let farm = LocalFarm::start();
     let token = farm.token("host", &[]);
     let ran = farm.try_join("host-0", &farm.path("second"), &token, &[]);

@@ -28,6 +28,7 @@ fn count(word: &str) -> usize {
     with_argument(word).len()
 }
 
+/// Launches `daemonising_script`, waits for both of its processes, and returns the runner's id.
 fn escaped(farm: &LocalFarm, flags: &[&str], word: &str) -> String {
     let script = daemonising_script(&farm.binaries().probe(), word);
     let runner = farm.running("demo", flags, &["sh", "-c", &script]);
@@ -55,10 +56,14 @@ fn force_needs_no_grace_period() {
     farm.project("demo");
     let word = unique();
     let runner = escaped(&farm, &[], &word);
-    let polite = farm.cli(&["kill", &runner, "--force"]).ok();
+    let kill = farm.cli(&["kill", &runner, "--force"]).ok();
     assert_eq!(count(&word), 0);
-    assert!(polite.took < Duration::from_secs(30), "{polite}");
-    assert_eq!(farm.runner(&runner)["exit"]["signal"], 9, "a deaf command ends by KILL");
+    assert!(kill.took < Duration::from_secs(30), "{kill}");
+    assert_eq!(
+        farm.runner(&runner)["exit"]["signal"],
+        9,
+        "a command that ignores signals is ended by SIGKILL"
+    );
 }
 
 #[test]
@@ -67,7 +72,7 @@ fn processes_that_restart_each_other_are_gone_too() {
     farm.project("demo");
     let word = unique();
     let probe = farm.binaries().probe();
-    // Two loops that ignore signals, each in its own session, each starting a new holder as soon as one dies.
+    // Two loops that ignore signals, each in its own session, each restarting `probe hold` as soon as one dies.
     let watcher = format!("trap \"\" TERM INT HUP; while :; do {} hold {word}; done", probe.display());
     let script = format!(
         "(setsid env -i sh -c '{watcher}' &); (setsid env -i sh -c '{watcher}' &); exec sleep 100000"
@@ -76,9 +81,9 @@ fn processes_that_restart_each_other_are_gone_too() {
     eventually_true("both watchers to run", SOON, || count(&word) >= 2);
     farm.cli(&["kill", &runner]).ok();
     assert_eq!(count(&word), 0);
-    // What the watchers would have started again by now.
-    let script = with_argument(&watcher);
-    assert!(script.is_empty(), "watchers left: {script:?}");
+    // The watcher loops must be gone too, or they would restart the probes.
+    let remaining = with_argument(&watcher);
+    assert!(remaining.is_empty(), "watchers left: {remaining:?}");
 }
 
 #[test]
@@ -92,7 +97,7 @@ fn processes_left_by_a_finished_command_are_killed() {
     let id = stratavore_chaos::farm::text(&runner, "id");
     let ended = farm.await_runner(&id, "terminated");
     assert_eq!(ended["exit"]["code"], 7, "{ended}");
-    assert_eq!(count(&word), 0, "the end was reported before the tree was swept (P15)");
+    assert_eq!(count(&word), 0, "the exit was reported before all processes were killed (P15)");
 }
 
 #[test]
@@ -110,7 +115,7 @@ fn a_tree_is_gone_although_agent_and_node_died_before_the_kill() {
 }
 
 #[test]
-fn a_shim_that_dies_takes_its_tree_along_or_the_agent_does() {
+fn the_process_tree_is_killed_when_its_shim_dies() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let word = unique();
@@ -122,12 +127,12 @@ fn a_shim_that_dies_takes_its_tree_along_or_the_agent_does() {
     for shim in shims {
         stratavore_chaos::processes::signal(shim, rustix::process::Signal::KILL);
     }
-    let ended = farm
-        .await_runner_that(&runner, "to be ended", |r| r["state"] == "failed" || r["state"] == "terminated");
+    let ended =
+        farm.await_runner_that(&runner, "to end", |r| r["state"] == "failed" || r["state"] == "terminated");
     assert_eq!(ended["exit"]["reason"], "shim_lost", "{ended}");
     if weak {
-        // P11: without cgroup v2 and PID namespaces nothing ties an escaped process to its dead shim; this host says so.
-        // The test ends what it started.
+        // P11: without cgroup v2 and PID namespaces an escaped process outlives its shim, and the host reports a weak fence.
+        // Kill the remaining processes that this test started.
         for left in with_argument(&word) {
             stratavore_chaos::processes::signal(left.pid, rustix::process::Signal::KILL);
         }

@@ -29,8 +29,8 @@ fn a_node_waits_for_an_address_that_comes_later() {
 
     farm.spawn_node(0);
     let node = farm.nodes[0].process.as_ref().expect("a started node");
-    let waits = || node.log().contains("waiting for it");
-    eventually_true("the node to wait for its address", SOON, waits);
+    let is_waiting = || node.log().contains("waiting for the address");
+    eventually_true("the node to wait for its address", SOON, is_waiting);
     ip(&farm, &["address", "add", address, "dev", interface]);
     farm.await_node();
     farm.cli_until_ok(&["status"]);

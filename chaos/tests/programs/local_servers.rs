@@ -7,7 +7,7 @@ use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::LocalFarm;
 
-/// Port and address of each TCP socket on which a process listens, as the kernel writes them.
+/// Returns the address and port of each TCP socket on which a process listens, in the hex format of `/proc/net/tcp`.
 fn listening(pid: i32) -> BTreeSet<String> {
     let links = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     let own: BTreeSet<String> = links
@@ -37,12 +37,13 @@ fn lose_the_first_port_of_epmd(farm: &mut LocalFarm) {
     );
     std::fs::create_dir(farm.path("bin")).expect("a directory");
     std::fs::write(&script, text).expect("write the script");
-    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).expect("make it a program");
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))
+        .expect("make the script executable");
     farm.environment.push(("PATH".into(), format!("{}:{path}", farm.path("bin").display()).into()));
 }
 
 #[test]
-fn servers_of_the_history_listen_on_loopback_only() {
+fn local_postgres_and_rabbitmq_listen_on_loopback_only() {
     let mut farm = LocalFarm::empty();
     lose_the_first_port_of_epmd(&mut farm);
     let up = farm.up(&["--with-postgres", "--with-rabbitmq"]).ok();
@@ -50,8 +51,9 @@ fn servers_of_the_history_listen_on_loopback_only() {
     let psql = up.stderr.lines().find_map(|line| line.strip_prefix("Postgres: ")).expect("a line for psql");
     stratavore_chaos::ran::run(farm.command("sh".as_ref()).args(["-c", &format!("{psql} -w -c 'SELECT 1'")]))
         .ok();
-    let record = farm.path("home/.local/state/stratavore/local/servers.json");
-    let servers: Value = serde_json::from_slice(&std::fs::read(record).expect("the record")).expect("JSON");
+    let servers_file = farm.path("home/.local/state/stratavore/local/servers.json");
+    let servers: Value =
+        serde_json::from_slice(&std::fs::read(servers_file).expect("read servers.json")).expect("JSON");
     let mut seen = 0;
     for process in ["/postgres/process", "/rabbitmq/process", "/rabbitmq/names"] {
         let pid = servers.pointer(process).and_then(|process| process["pid"].as_i64()).expect("a process");

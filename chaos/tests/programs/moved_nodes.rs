@@ -5,7 +5,7 @@ use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::ports::Ports;
 
-/// Kills all nodes and starts each with the ports of `to`.
+/// Kills all nodes and restarts each on its ports in `to`.
 fn move_to(farm: &mut LocalFarm, to: [Ports; 3], flags: &[String]) {
     (0..3).for_each(|at| farm.kill_node_at(at));
     for (at, ports) in to.into_iter().enumerate() {
@@ -16,18 +16,18 @@ fn move_to(farm: &mut LocalFarm, to: [Ports; 3], flags: &[String]) {
 
 /// Waits until all nodes are voters again and the cluster shows their new addresses.
 fn await_reunion(farm: &LocalFarm) {
-    let mut now: Vec<String> = farm.nodes.iter().map(|node| node.endpoint()).collect();
-    now.sort();
+    let mut expected: Vec<String> = farm.nodes.iter().map(|node| node.endpoint()).collect();
+    expected.sort();
     eventually("the cluster to know the new addresses", 2 * SOON, || {
         let ran = farm.cli(&["cluster", "status", "-o", "json"]);
         if ran.code != Some(0) {
             return Err(ran.to_string());
         }
         let nodes = ran.items("NodeList");
-        let there = nodes.iter().all(|node| node["reachable"] == true && node["voter"] == true);
-        let mut said: Vec<&str> = nodes.iter().filter_map(|node| node["address"].as_str()).collect();
-        said.sort_unstable();
-        if there && said == now { Ok(()) } else { Err(ran.stdout) }
+        let all_back = nodes.iter().all(|node| node["reachable"] == true && node["voter"] == true);
+        let mut shown: Vec<&str> = nodes.iter().filter_map(|node| node["address"].as_str()).collect();
+        shown.sort_unstable();
+        if all_back && shown == expected { Ok(()) } else { Err(ran.stdout) }
     });
     farm.cli(&["projects"]).ok();
 }
@@ -39,7 +39,7 @@ fn three() -> LocalFarm {
 }
 
 #[test]
-fn p21_nodes_that_change_places_find_each_other() {
+fn p21_nodes_that_swap_addresses_find_each_other() {
     let mut farm = three();
     let [a, b, c] = [0, 1, 2].map(|at| farm.nodes[at].ports);
     move_to(&mut farm, [b, a, c], &[]);
@@ -51,17 +51,17 @@ fn p21_nodes_that_change_places_find_each_other() {
 #[test]
 fn p21_two_nodes_at_new_addresses_are_found_by_the_third() {
     let mut farm = three();
-    let stays = farm.leader();
-    (0..3).filter(|at| *at != stays).for_each(|at| farm.kill_node_at(at));
-    // Entries that only this node has now keep the others from being elected, so it must find them.
-    drop(farm.cli_through(stays, &["--timeout", "2s", "new", "late", "--path", "/tmp"]));
-    let to = [0, 1, 2].map(|at| if at == stays { farm.nodes[at].ports } else { Ports::free() });
+    let unmoved = farm.leader();
+    (0..3).filter(|at| *at != unmoved).for_each(|at| farm.kill_node_at(at));
+    // Append log entries that only this node has. The others then cannot be elected, so this node must find them.
+    drop(farm.cli_through(unmoved, &["--timeout", "2s", "new", "late", "--path", "/tmp"]));
+    let to = [0, 1, 2].map(|at| if at == unmoved { farm.nodes[at].ports } else { Ports::free() });
     move_to(&mut farm, to, &[]);
     await_reunion(&farm);
 }
 
 #[test]
-fn p21_nodes_that_all_got_new_addresses_are_told_where_to_look() {
+fn p21_nodes_that_all_got_new_addresses_find_each_other_with_the_peers_flag() {
     let mut farm = three();
     let new = [(); 3].map(|()| Ports::free());
     let peers = new.map(|ports| format!("127.0.0.1:{}", ports.raft)).join(",");

@@ -7,7 +7,7 @@ use stratavore_chaos::farm::Plan;
 use stratavore_chaos::processes;
 
 #[test]
-fn an_attached_terminal_works_on_without_a_quorum() {
+fn an_attached_terminal_keeps_working_without_a_quorum() {
     let mut farm = Plan::default().nodes(3).start();
     farm.project("demo");
     let attached = farm.running("demo", &[], &["sh", "-c", "echo ready; exec cat"]);
@@ -18,19 +18,19 @@ fn an_attached_terminal_works_on_without_a_quorum() {
     let endpoint = farm.nodes[gateway].endpoint();
     let attach = farm.cli_command_as(&farm.admin_context(), &["--cluster", &endpoint, "attach", &attached]);
     let client = farm.terminal_of(&attach, 24, 80);
-    // Before that the terminal would echo by itself.
+    // Wait until the client is attached. Until then, the local terminal would echo the input itself.
     client.shows("ready");
     client.type_bytes(b"with a quorum\r");
     client.shows("with a quorum");
 
     others.iter().for_each(|node| farm.kill_node_at(*node));
-    // A report that cannot be committed. It is never dropped, and breaks no connection.
+    // The agent's report of this exit cannot be committed yet. It must not be dropped or break any connection.
     processes::signal(pid, Signal::KILL);
-    let waits = || {
+    let is_waiting = || {
         let gateway = farm.nodes[gateway].process.as_ref().expect("a started node");
         gateway.log().contains("reports of agents wait")
     };
-    eventually_true("the report to wait", SOON, waits);
+    eventually_true("the gateway to log that the report waits for a quorum", SOON, is_waiting);
     client.type_bytes(b"without one\r");
     client.shows("without one");
 

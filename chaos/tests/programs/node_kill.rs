@@ -14,9 +14,9 @@ use stratavore_chaos::processes::{is_alive, kill_family_of};
 
 /// How often the node dies under load.
 const ROUNDS: u32 = 3;
-/// Projects that are acknowledged before a kill, most with a runner; the next one is in flight when the kill comes.
+/// How many projects, most with a runner, are acknowledged before each kill. The next request is in flight during the kill.
 const MADE_BEFORE: usize = 15;
-/// Interval for polling the count: not a multiple of the time that one takes, so that the kill can hit any step.
+/// Interval for polling the project count. It is not a multiple of the time per project, so that the kill can hit any step.
 const POLL_INTERVAL: Duration = Duration::from_millis(7);
 
 fn ids(items: &[Value]) -> BTreeSet<String> {
@@ -36,12 +36,12 @@ struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// Creates projects and launches runners until `enough`, and counts them in `made_so_far`; only what was acknowledged is
-    /// remembered.
-    fn work(farm: &LocalFarm, round: u32, enough: &AtomicBool, made_so_far: &AtomicUsize) -> Self {
+    /// Creates projects and launches runners until `stop` is set, and counts the projects in `made_so_far`. Returns only what
+    /// was acknowledged.
+    fn work(farm: &LocalFarm, round: u32, stop: &AtomicBool, made_so_far: &AtomicUsize) -> Self {
         let mut done = Self::default();
         let mut number = 0;
-        while !enough.load(Ordering::Acquire) {
+        while !stop.load(Ordering::Acquire) {
             number += 1;
             let project = format!("p{round}-{number}");
             let made = farm.cli(&["new", &project, "--path", "/tmp", "--timeout", "10s", "-o", "json"]);
@@ -89,18 +89,18 @@ fn acknowledged_work_survives_kills_of_the_node_under_load() {
     let mut farm = LocalFarm::start();
     let mut all = Acknowledged::default();
     for round in 0..ROUNDS {
-        let (enough, made) = (AtomicBool::new(false), AtomicUsize::new(0));
+        let (stop, made) = (AtomicBool::new(false), AtomicUsize::new(0));
         let done = std::thread::scope(|scope| {
             // The node's process is taken out so that the worker may use the farm meanwhile.
             let mut node = farm.nodes[0].process.take().expect("the node runs");
-            let worker = scope.spawn(|| Acknowledged::work(&farm, round, &enough, &made));
-            // No panic before the worker has been told to stop: the scope would wait for it for ever.
+            let worker = scope.spawn(|| Acknowledged::work(&farm, round, &stop, &made));
+            // Do not panic before `stop` is set: the scope would block forever, waiting for the worker.
             let started = Instant::now();
             while made.load(Ordering::Acquire) < MADE_BEFORE && started.elapsed() < SOON {
                 std::thread::sleep(POLL_INTERVAL);
             }
             node.kill9();
-            enough.store(true, Ordering::Release);
+            stop.store(true, Ordering::Release);
             worker.join().expect("the worker")
         });
         assert!(
@@ -114,7 +114,7 @@ fn acknowledged_work_survives_kills_of_the_node_under_load() {
         all.events = farm.events();
         assert!(!all.events.is_empty());
     }
-    // And it goes on: what was accepted before is carried out, new work too.
+    // The cluster still works: both new runners and those accepted before the kills run to completion.
     farm.project("after");
     let runner = farm.launch("after", &[], &["true"]);
     farm.await_runner(&text(&runner, "id"), "terminated");
@@ -126,7 +126,7 @@ fn acknowledged_work_survives_kills_of_the_node_under_load() {
 }
 
 #[test]
-fn runners_live_and_write_through_the_death_of_the_node() {
+fn runners_survive_a_node_kill_and_lose_no_output() {
     let mut farm = LocalFarm::start();
     farm.project("demo");
     let (go, stop) = (farm.path("go"), farm.path("stop"));
@@ -151,7 +151,7 @@ fn runners_live_and_write_through_the_death_of_the_node() {
 }
 
 #[test]
-fn an_exit_while_no_node_runs_arrives_at_the_next_one() {
+fn an_exit_while_the_node_is_down_is_reported_after_its_restart() {
     let mut farm = LocalFarm::start();
     farm.project("demo");
     let stop = farm.path("stop");
@@ -182,9 +182,9 @@ fn after_a_kill_of_everything_every_record_is_there_and_no_runner_is_shown_alive
     farm.kill_agent(0);
     farm.start_node();
     farm.start_agent(0);
-    let held = farm
-        .await_runner_that(&held, "to be ended", |r| r["state"] == "failed" || r["state"] == "terminated");
-    // Which of the two died first is chance: the shim may have seen its command die.
+    let held =
+        farm.await_runner_that(&held, "to end", |r| r["state"] == "failed" || r["state"] == "terminated");
+    // Either the shim or its command may have died first, so the shim may have seen the command die.
     assert!(matches!(held["exit"]["reason"].as_str(), Some("shim_lost" | "signaled")), "{held}");
     let done = farm.runner(&text(&done, "id"));
     assert_eq!((&done["state"], &done["exit"]["code"]), (&"terminated".into(), &0.into()));

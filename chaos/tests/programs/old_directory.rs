@@ -8,7 +8,7 @@ use stratavore_chaos::farm::Plan;
 use stratavore_chaos::ran::run;
 
 #[test]
-fn a_node_from_before_some_launches_notices_it_and_names_the_way_out() {
+fn a_node_with_an_outdated_data_directory_raises_an_alarm_that_names_the_fix() {
     let mut farm = Plan::default().start();
     farm.project("demo");
     farm.running("demo", &[], &["sleep", "1000000"]);
@@ -21,7 +21,7 @@ fn a_node_from_before_some_launches_notices_it_and_names_the_way_out() {
         farm.running("demo", &[], &["sleep", "1000000"]);
     }
     farm.kill_node();
-    std::fs::remove_dir_all(farm.node_data()).expect("lose the newer directory");
+    std::fs::remove_dir_all(farm.node_data()).expect("remove the newer directory");
     run(Command::new("cp").arg("-a").arg(&old).arg(farm.node_data())).ok();
     farm.start_node();
     eventually("an alarm that names the recovery", SOON, || {

@@ -13,7 +13,7 @@ use stratavore_chaos::terminal::{Cell, Grid, Look};
 const SHELL: [&str; 3] = ["env", "PS1=$ ", "sh"];
 
 #[test]
-fn the_built_files_are_what_the_sources_give() {
+fn the_built_files_match_the_sources() {
     tools("compare");
 }
 
@@ -47,7 +47,7 @@ fn nothing_is_answered_by_accident() {
 }
 
 #[test]
-fn the_terminal_works_on_a_telephone_and_behind_proxies_and_has_the_cells_of_attach() {
+fn the_terminal_works_on_a_phone_and_behind_proxies_and_shows_the_same_screen_as_attach() {
     let farm = LocalFarm::start();
     farm.project("web");
     let (runner, file) = (farm.running("web", &[], &SHELL), farm.path("cells.json"));
@@ -56,7 +56,9 @@ fn the_terminal_works_on_a_telephone_and_behind_proxies_and_has_the_cells_of_att
     assert!(page.lines().iter().any(|line| line == "bold red underlined inverse true colour"), "{page}");
     let [rows, cols] = [page.rows.len(), page.rows[0].len()].map(|count| count.try_into().unwrap());
     let attach = farm.terminal(&["attach", &runner, "--observe"], rows, cols);
-    eventually("the same cells", SOON, || attach.grid().difference(&page).map_or(Ok(()), Err));
+    eventually("`attach` to show the same screen as the page", SOON, || {
+        attach.grid().difference(&page).map_or(Ok(()), Err)
+    });
 }
 
 #[test]

@@ -94,9 +94,9 @@ fn groups_are_spread_kept_apart_and_joined_as_the_dry_run_said() {
     let tasks = farm.path("tasks.yaml");
     fs::write(&tasks, "- {name: noisy, group: noisy, require: [zone=b]}\n- {name: calm, avoid: zone=a}\n")
         .unwrap();
-    let told = ["has a runner that forbids group web/noisy", "start on host-2"];
-    prints(&farm, &format!("launch web -f {} --dry-run -- cat", tasks.display()), &told);
-    // Neither the project is made nor the tree sent.
+    let expected = ["has a runner that forbids group web/noisy", "start on host-2"];
+    prints(&farm, &format!("launch web -f {} --dry-run -- cat", tasks.display()), &expected);
+    // A dry run neither creates the project nor uploads the files.
     prints(&farm, &format!("launch fresh --from {} --dry-run -- cat", farm.work().display()), &["start on"]);
     assert_eq!(cli(&farm, "projects -o json").ok().items("ProjectList").len(), 1);
 }
@@ -120,7 +120,7 @@ fn a_runner_waits_for_the_version_that_it_requires() {
         .env("STRATAVORE_AGENT__PROGRAMS", "git, tool");
     let _agent = Spawned::start("agent", &mut command, &farm.path("logs/agent-0.log"));
     cli(&farm, "launch web --name needy --require program:tool>=1.10 --require program:git>=2 -- cat").ok();
-    eventually_true("the version to be told", SOON, || {
+    eventually_true("`explain` to show the installed version", SOON, || {
         cli(&farm, "explain needy").ok().stdout.contains("(it has 1.9.4)")
     });
     install("1.10.0");

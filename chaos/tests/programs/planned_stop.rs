@@ -10,10 +10,11 @@ use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{Lease, LocalFarm, Plan, text};
 use stratavore_chaos::processes::is_alive;
 
-/// The hold is what a stop without maintenance would leave; the renewals are slow, so that waiting for them shows.
+/// Without maintenance, runners would outlive the nodes by `hold_ms` at most. Renewals are infrequent, so that the test
+/// notices whether the stop waits for them.
 const LEASE: Lease = Lease { ttl_ms: 8_000, renew_ms: 1_500, kill_grace_ms: 1_000, hold_ms: 9_000 };
 
-/// SIGTERM to all of them at once, each waited for.
+/// Sends SIGTERM to all of `nodes` at once, then waits for each to exit.
 fn stop(farm: &mut LocalFarm, nodes: &[usize]) {
     for at in nodes {
         farm.nodes[*at].process.as_ref().expect("a started node").signal(Signal::TERM);
@@ -32,8 +33,8 @@ fn bounded(farm: &LocalFarm) {
     eventually("the leases to be bounded", SOON, || {
         let hosts = farm.cli(&["hosts", "-o", "json"]);
         let hosts = if hosts.code == Some(0) { hosts.items("HostList") } else { Vec::new() };
-        let all = hosts.len() == 2 && hosts.iter().all(|host| host["lease"] == "bounded");
-        if all { Ok(()) } else { Err(format!("{hosts:?}")) }
+        let are_bounded = hosts.len() == 2 && hosts.iter().all(|host| host["lease"] == "bounded");
+        if are_bounded { Ok(()) } else { Err(format!("{hosts:?}")) }
     });
 }
 
@@ -43,7 +44,7 @@ fn maintenance(farm: &LocalFarm) -> Option<Value> {
 }
 
 #[test]
-fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_with_it() {
+fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_after_the_restart() {
     let mut farm = Plan::default().nodes(3).agents(2).lease(LEASE).start();
     farm.project("demo");
     bounded(&farm);
@@ -52,11 +53,14 @@ fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_with_it()
     let (pid, before) = (farm.pid_of(&runner), farm.runner(&runner));
 
     stop(&mut farm, &[0, 1, 2]);
-    assert!(logs(&farm, &[0, 1, 2]).contains("this stop leaves no quorum"), "nobody noticed");
+    assert!(
+        logs(&farm, &[0, 1, 2]).contains("this stop leaves no quorum"),
+        "no node noticed the loss of quorum"
+    );
     let stopped = Instant::now();
-    let outlived = Duration::from_millis(LEASE.hold_ms + LEASE.ttl_ms / 2);
-    while stopped.elapsed() < outlived {
-        assert!(is_alive(pid), "ended {:?} after the nodes", stopped.elapsed());
+    let beyond_hold = Duration::from_millis(LEASE.hold_ms + LEASE.ttl_ms / 2);
+    while stopped.elapsed() < beyond_hold {
+        assert!(is_alive(pid), "the runner ended {:?} after the nodes stopped", stopped.elapsed());
         std::thread::sleep(Duration::from_millis(100));
     }
     (0..3).for_each(|at| farm.spawn_node(at));
@@ -67,8 +71,8 @@ fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_with_it()
     });
     let after = farm.await_runner(&runner, "running");
     assert_eq!((&after["pid"], &after["epoch"]), (&before["pid"], &before["epoch"]));
-    let set = farm.events().into_iter().filter(|event| event["type"] == "cluster.maintenance");
-    let reasons: Vec<String> = set.map(|event| text(&event, "reason")).collect();
+    let changes = farm.events().into_iter().filter(|event| event["type"] == "cluster.maintenance");
+    let reasons: Vec<String> = changes.map(|event| text(&event, "reason")).collect();
     assert!(
         reasons.len() >= 2 && reasons.last().is_some_and(|last| last.starts_with("for 0 ms")),
         "{reasons:?}"
@@ -76,15 +80,15 @@ fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_with_it()
 }
 
 #[test]
-fn p13_a_stop_that_ends_nothing_sets_no_maintenance_and_a_persons_stays() {
+fn p13_a_stop_that_ends_no_runner_sets_no_maintenance_and_manual_maintenance_is_kept() {
     let mut farm = Plan::default().nodes(1).agents(2).lease(LEASE).start();
     farm.project("demo");
     bounded(&farm);
     let kept = farm.running("demo", &["--host", "host-0"], &["sleep", "100000"]);
-    // Its first report is acknowledged, or it would have the lease only (P10).
+    // Until its first report is acknowledged, even a `keep` runner would be stopped after one lease (P10).
     farm.await_runner(&kept, "running");
     stop(&mut farm, &[0]);
-    assert!(!logs(&farm, &[0]).contains("this stop leaves no quorum"), "nothing would have ended");
+    assert!(!logs(&farm, &[0]).contains("this stop leaves no quorum"), "no runner would have ended");
     farm.start_node_at(0);
     assert!(!farm.events().iter().any(|event| event["type"] == "cluster.maintenance"));
 
@@ -94,11 +98,14 @@ fn p13_a_stop_that_ends_nothing_sets_no_maintenance_and_a_persons_stays() {
     assert!(logs(&farm, &[0]).contains("this stop leaves no quorum"));
     farm.start_node_at(0);
     // The loop that would end maintenance set by a node checks once a second.
-    let back = Instant::now();
-    while back.elapsed() < Duration::from_secs(4) {
-        assert!(maintenance(&farm).is_none_or(|until| until.is_string()), "a person's was ended");
+    let restarted = Instant::now();
+    while restarted.elapsed() < Duration::from_secs(4) {
+        assert!(
+            maintenance(&farm).is_none_or(|until| until.is_string()),
+            "maintenance set by a user was ended"
+        );
         std::thread::sleep(Duration::from_millis(200));
     }
-    let set = farm.events().into_iter().filter(|event| event["type"] == "cluster.maintenance");
-    assert_eq!(set.count(), 1, "it was set once, and not ended");
+    let changes = farm.events().into_iter().filter(|event| event["type"] == "cluster.maintenance");
+    assert_eq!(changes.count(), 1, "maintenance was set once, and not ended");
 }

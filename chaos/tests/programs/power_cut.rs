@@ -12,7 +12,7 @@ use stratavore_chaos::processes;
 /// Enough space for a node's log files, which are preallocated.
 const DISK_BYTES: u64 = 4 << 30;
 
-/// A mounted ext4 in a file that writes nothing back by itself for five minutes; unmounted when dropped.
+/// An ext4 image, mounted so that it commits unsynced data only every five minutes. It is unmounted when dropped.
 struct Disk {
     at: PathBuf,
 }
@@ -32,7 +32,7 @@ impl Drop for Disk {
 }
 
 #[test]
-fn up_works_after_a_power_cut_right_behind_the_first_one() {
+fn up_works_after_a_power_cut_right_after_the_first_up() {
     let farm = LocalFarm::empty();
     let (image, copy, home) = (farm.path("disk"), farm.path("copy"), farm.path("home"));
     File::create(&image).and_then(|file| file.set_len(DISK_BYTES)).expect("make a disk");

@@ -51,7 +51,7 @@ fn a_higher_priority_goes_first_and_a_batch_waits_until_all_of_it_fits() {
 }
 
 #[test]
-fn a_file_is_read_whole_before_anything_starts_and_can_be_repeated() {
+fn a_launch_file_is_validated_before_anything_starts_and_can_be_retried() {
     let farm = LocalFarm::start();
     farm.project("web");
     let good = "\u{feff}- name: 007\r\n  task: -n $HOME; é\r\n  Max_Runtime: 1h\r\n\r\n-\r\n- {name: b, task: 'two', env: {WHO: no}, no-tty: Yes, together: true}\r\n";
@@ -80,13 +80,13 @@ fn a_file_is_read_whole_before_anything_starts_and_can_be_repeated() {
 }
 
 #[test]
-fn schedules_fire_once_and_a_run_time_ends_through_the_death_of_the_leader() {
+fn schedules_fire_once_and_max_runtime_is_enforced_although_the_leader_dies() {
     let mut farm = Plan::default().nodes(3).start();
     farm.project("web");
     for (flag, value, cause) in [
         ("--cron", "61 * * * *", "not a cron pattern"),
         ("--cron", "0 0 30 2 *", "no future date"),
-        ("--at", "2001-01-01", "is over"),
+        ("--at", "2001-01-01", "in the past"),
     ] {
         farm.cli(&["launch", "web", flag, value]).refused(2, &[cause]);
     }
@@ -108,7 +108,7 @@ fn schedules_fire_once_and_a_run_time_ends_through_the_death_of_the_leader() {
         |program: &str| farm.runners().iter().filter(|runner| runner["command"][0] == program).count();
     assert_eq!((count("true"), count("sleep")), (4, 1));
     farm.cli(&words("kill all")).ok();
-    eventually_true("its next launch", SOON, || count("sleep") == 2);
+    eventually_true("the next launch of the cron schedule", SOON, || count("sleep") == 2);
     farm.cli(&["schedules", "remove", &cron]).ok();
     assert!(farm.cli(&words("schedules -o json")).ok().items("ScheduleList").is_empty());
 }

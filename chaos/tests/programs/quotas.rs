@@ -33,7 +33,7 @@ fn budget(farm: &LocalFarm, scope: &str, period: &str) -> Value {
 }
 
 #[test]
-fn memory_and_cpu_of_a_project_hold_and_say_what_to_raise() {
+fn project_memory_and_cpu_quotas_are_enforced_and_messages_say_what_to_raise() {
     let farm = LocalFarm::start();
     run(&farm, "new web --max-runners 4 --memory-limit 256").ok();
     run(&farm, "launch web --memory 257M -- cat")
@@ -49,7 +49,7 @@ fn memory_and_cpu_of_a_project_hold_and_say_what_to_raise() {
     all(&farm, &["launch web --name god --god=urgent --memory 400M -- cat", "wait god --for running"]);
     shows(&farm, "quotas", "web max-memory 700 MiB 300 MiB");
 
-    // A runner that a lowered quota can never admit lends its quota slot.
+    // A pending runner that can never start under the lowered quota does not block a smaller one.
     all(
         &farm,
         &["kill god", "launch web --name large --memory 200M -- cat", "quotas set web max-memory 150M"],
@@ -73,7 +73,7 @@ fn memory_and_cpu_of_a_project_hold_and_say_what_to_raise() {
 }
 
 #[test]
-fn a_runner_that_names_no_memory_is_ended_beyond_its_share() {
+fn a_runner_without_a_memory_flag_is_killed_when_it_exceeds_its_share() {
     let farm = LocalFarm::start();
     let features = run(&farm, "hosts -o json").ok().items("HostList")[0]["features"].clone();
     run(&farm, "new web --memory-limit 64").ok();
@@ -82,7 +82,7 @@ fn a_runner_that_names_no_memory_is_ended_beyond_its_share() {
         "id",
     );
     run(&farm, &format!("wait {id}"));
-    // Where the host has no such control group the share only counts, as `doctor` says.
+    // On a host without a memory cgroup, the share counts towards the quota but is not enforced, as `doctor` says.
     let can_limit = features.as_array().unwrap().contains(&json!("limit-memory"));
     assert_eq!(farm.runner(&id)["state"], if can_limit { "failed" } else { "terminated" }, "{features}");
 }
@@ -110,7 +110,8 @@ fn a_global_quota_goes_by_priority_and_fair_share_and_the_configuration_sets_it_
     all(&farm, &["wait web-3 --for running", "quotas set --global max-tokens-per-day none"]);
     assert_eq!(farm.runners().iter().filter(|runner| runner["state"] == "pending").count(), 2);
 
-    // The section has not changed, so what was set since stays; the schedule shows that the new leader's loops have run.
+    // The `quotas` section is unchanged, so a restart keeps the values that were set with the CLI. Once the schedule has
+    // fired, the new leader's background loops have run.
     farm.kill_node();
     farm.start_node();
     run(&farm, "launch web --at 1s --name later -- cat").ok();
@@ -125,7 +126,7 @@ fn a_global_quota_goes_by_priority_and_fair_share_and_the_configuration_sets_it_
 }
 
 #[test]
-fn the_file_on_a_host_is_read_at_each_launch_and_lowers_but_never_raises() {
+fn the_project_file_on_a_host_is_read_at_each_launch_and_can_only_lower_quotas() {
     let farm = Plan::default().nodes(3).start();
     let write = |text: &str| fs::write(farm.work().join(".stratavore.yaml"), text).unwrap();
     run(&farm, "new web --max-runners 3").ok();
@@ -155,10 +156,10 @@ fn the_file_on_a_host_is_read_at_each_launch_and_lowers_but_never_raises() {
 
     farm.cli(&["launch", "web", "--cron", "* * * * * *", "--", "true"]).ok();
     write("quotas: {max_memory: 70M}");
-    eventually_true("a schedule to read the file anew", SOON, || {
+    eventually_true("a schedule to read the file again", SOON, || {
         run(&farm, "quotas").ok().stdout.contains("70 MiB (.stratavore.yaml)")
     });
-    // An attach scrolls the warning away, so it comes again at the end.
+    // An attach scrolls the warning away, so it is printed again at the end.
     write("quotas: {max_memory_mb: 999}");
     run(&farm, "quotas set web max-runners 9").ok();
     let mut terminal =
@@ -174,7 +175,7 @@ fn the_file_on_a_host_is_read_at_each_launch_and_lowers_but_never_raises() {
 }
 
 #[test]
-fn the_file_of_a_tree_that_is_taken_along_limits_tokens_and_names_the_model() {
+fn the_project_file_in_an_uploaded_tree_limits_tokens_and_sets_the_model() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();
     let write = |tokens: u64| {
@@ -196,12 +197,12 @@ fn the_file_of_a_tree_that_is_taken_along_limits_tokens_and_names_the_model() {
     let flags = ["--from", ".", "--model", "claude-of-flag", "--token-limit", "1M"];
     drop(farm.launch("web", &flags, &["claude", "-p", "say: two"]));
     farm.await_sessions(2, "resting");
-    let asked = |words: &str| serde_json::from_str::<Value>(&farm.request_with(words)).unwrap();
+    let request = |words: &str| serde_json::from_str::<Value>(&farm.request_with(words)).unwrap();
     assert_eq!(
-        (&asked("say: one")["model"], &asked("say: one")["max_tokens"]),
+        (&request("say: one")["model"], &request("say: one")["max_tokens"]),
         (&json!("claude-of-file"), &json!(4096))
     );
-    assert_eq!(asked("say: two")["model"], "claude-of-flag");
+    assert_eq!(request("say: two")["model"], "claude-of-flag");
     farm.exact_bill("project");
     assert_eq!(budget(&farm, "file:web", "daily")["spent"], farm.served());
     let total = budget(&farm, "session:", "total");
@@ -214,7 +215,7 @@ fn the_file_of_a_tree_that_is_taken_along_limits_tokens_and_names_the_model() {
     assert_eq!(farm.stub.requests().len(), requests);
     drop(farm.launch("web", &["--from", ".", "--model", "gpt-of-flag"], &["codex", "exec", "say: four"]));
     run(&farm, "wait web-4").ok();
-    assert_eq!(asked("say: four")["model"], "gpt-of-flag");
+    assert_eq!(request("say: four")["model"], "gpt-of-flag");
     for (wrong, cause) in [
         ("web --temperature 0.3 -- claude", "neither claude code nor codex"),
         ("web --model m -- cat", "needs an agent"),
@@ -228,7 +229,7 @@ fn the_file_of_a_tree_that_is_taken_along_limits_tokens_and_names_the_model() {
 #[test]
 fn budgets_and_schedules_are_in_the_projects_time_zone() {
     let farm = Plan::default().agents(0).start();
-    run(&farm, "new web --time-zone Mars/Base").refused(2, &["no time zone \"mars/base\""]);
+    run(&farm, "new web --time-zone Mars/Base").refused(2, &["time zone \"mars/base\""]);
     all(&farm, &["new web --time-zone asia/tokyo", "quotas set web max-tokens-per-day 1M"]);
     run(&farm, "budget set --scope project:web weekly 9M --time-zone UTC").ok();
     let daily = budget(&farm, "project:web", "daily");
@@ -240,7 +241,7 @@ fn budgets_and_schedules_are_in_the_projects_time_zone() {
         let made = farm.cli(&["launch", "web", when[0], when[1], "-o", "json"]).ok().items("ScheduleList");
         assert!(made[0].to_string().contains("T18:00:00"), "{made:?}");
     }
-    run(&farm, "projects set web --time-zone Mars/Base").refused(2, &["no time zone \"mars/base\""]);
+    run(&farm, "projects set web --time-zone Mars/Base").refused(2, &["time zone \"mars/base\""]);
     run(&farm, "projects set web --time-zone America/Lima").ok();
     let zones = ["daily", "weekly"].map(|period| text(&budget(&farm, "project:web", period), "time_zone"));
     assert_eq!(zones, ["America/Lima", "UTC"]);
@@ -248,7 +249,7 @@ fn budgets_and_schedules_are_in_the_projects_time_zone() {
 }
 
 #[test]
-fn postgres_follows_quotas_and_what_is_spent_of_budgets() {
+fn postgres_mirrors_quotas_and_budget_spending() {
     let postgres = Postgres::start();
     let farm = SessionFarm::start(Plan::default().configured(&postgres.configuration()), 1);
     let has = |query: &str, wanted: &[String]| {

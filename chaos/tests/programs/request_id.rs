@@ -34,7 +34,7 @@ fn the_same_request_twice_is_one_runner() {
 }
 
 #[test]
-fn the_answer_survives_the_death_of_the_node_and_the_end_of_the_runner() {
+fn a_retry_gets_the_same_response_after_the_runner_ends_and_the_node_restarts() {
     let mut farm = LocalFarm::start();
     farm.project("demo");
     let request = fresh();
@@ -58,7 +58,7 @@ fn another_payload_under_the_same_id_is_a_conflict() {
 }
 
 #[test]
-fn twenty_at_once_under_one_id_are_one_runner() {
+fn twenty_concurrent_launches_with_one_id_create_one_runner() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let request = fresh();
@@ -73,7 +73,7 @@ fn twenty_at_once_under_one_id_are_one_runner() {
 }
 
 #[test]
-fn other_mutations_keep_their_answer_too() {
+fn other_mutations_are_idempotent_too() {
     let farm = LocalFarm::start();
     let request = fresh();
     for _ in 0..2 {

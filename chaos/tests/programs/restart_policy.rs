@@ -1,5 +1,5 @@
-//! `--restart`: a failing command is restarted up to the limit, one that exits is restarted indefinitely, and no runner ever runs twice
-//! concurrently, whichever process dies in between.
+//! Tests `--restart`: `on-failure` restarts a command up to the limit, `always` restarts it indefinitely, and no runner ever
+//! runs twice concurrently, whichever process dies in between.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -42,8 +42,8 @@ fn starts(notes: &Path) -> Vec<u64> {
 }
 
 fn restarted(farm: &LocalFarm, runner: &str) -> Vec<Value> {
-    let of = |event: &Value| event["type"] == "runner.restarted" && event["runner"] == runner;
-    farm.events().into_iter().filter(of).collect()
+    let is_restart = |event: &Value| event["type"] == "runner.restarted" && event["runner"] == runner;
+    farm.events().into_iter().filter(is_restart).collect()
 }
 
 fn launch(farm: &LocalFarm, policy: &str, then: &str) -> String {
@@ -51,7 +51,8 @@ fn launch(farm: &LocalFarm, policy: &str, then: &str) -> String {
     text(&farm.launch("demo", &["--restart", policy], &["sh", "-c", &script]), "id")
 }
 
-/// Any due restart would have happened by now: a runner that failed later has been restarted, after the same delay.
+/// Launches a failing runner and waits until it has been restarted. By then, any restart that was already due with the
+/// same delay would have happened too.
 fn later_failures_restart(farm: &LocalFarm) {
     let other = text(&farm.launch("demo", &["--restart", "on-failure"], &["sh", "-c", "exit 7"]), "id");
     farm.await_runner_that(&other, "to fail a second time", |r| r["restart_attempts"].as_u64() >= Some(2));
@@ -64,7 +65,7 @@ fn is_seen_waiting(farm: &LocalFarm, runner: &str) -> bool {
     let waiting = farm.await_runner_that(runner, "to wait for its third restart", seen);
     let why = farm.cli(&["explain", runner]).stdout;
     // The last start's output is readable while the next start is pending.
-    let wrote = farm.cli(&["logs", runner]).stdout;
+    let output = farm.cli(&["logs", runner]).stdout;
     if !waits(&farm.runner(runner)) {
         return false;
     }
@@ -77,7 +78,7 @@ fn is_seen_waiting(farm: &LocalFarm, runner: &str) -> bool {
     assert_eq!(waiting["last_exit"]["code"], 7, "{waiting}");
     assert!(waiting["not_before"].is_string() && waiting["on_disconnect"] == "stop", "{waiting}");
     assert!(why.contains("restart_backoff: its last start exited with 7; restart 3 of 3 comes in"), "{why}");
-    assert_eq!(wrote.matches("start-").count(), 1, "{wrote}");
+    assert_eq!(output.matches("start-").count(), 1, "{output}");
     true
 }
 
@@ -85,7 +86,7 @@ fn is_seen_waiting(farm: &LocalFarm, runner: &str) -> bool {
 fn on_failure_restarts_up_to_the_limit_and_then_has_failed() {
     let farm = LocalFarm::start();
     farm.project("demo");
-    // It waits for four seconds, and a busy machine may look too late.
+    // The last back-off lasts four seconds. On a busy machine the test may miss it, and then tries again.
     let runner = loop {
         let runner = launch(&farm, "on-failure", "exit 7");
         let seen = is_seen_waiting(&farm, &runner);
@@ -120,14 +121,14 @@ fn on_failure_restarts_up_to_the_limit_and_then_has_failed() {
 }
 
 #[test]
-fn on_failure_leaves_success_alone_and_keep_contradicts_it() {
+fn on_failure_does_not_restart_a_success_and_restart_conflicts_with_keep() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let runner = launch(&farm, "on-failure", "exit 0");
     farm.await_runner(&runner, "terminated");
     assert_eq!(starts(&notes(&farm)).len(), 1);
-    let asked = ["launch", "demo", "-d", "--restart", "always", "--on-disconnect", "keep", "--", "true"];
-    farm.cli(&asked).refused(2, &["keep", "--restart"]);
+    let arguments = ["launch", "demo", "-d", "--restart", "always", "--on-disconnect", "keep", "--", "true"];
+    farm.cli(&arguments).refused(2, &["keep", "--restart"]);
 }
 
 #[test]
@@ -148,8 +149,8 @@ fn always_restarts_success_until_it_is_killed() {
     eventually_true("the lock to be free", SOON, || !farm.path("starts.lock").exists());
     farm.cli(&["kill", &runner]).ok();
     fs::remove_file(&stay).unwrap();
-    let over = farm.runner(&runner);
-    assert_eq!((&over["state"], &over["reason"]), (&"terminated".into(), &"killed".into()), "{over}");
+    let ended = farm.runner(&runner);
+    assert_eq!((&ended["state"], &ended["reason"]), (&"terminated".into(), &"killed".into()), "{ended}");
     // And killed while it waits.
     farm.cli(&["restart", &runner]).ok();
     farm.await_runner_that(&runner, "to wait", |r| r["reason"] == "restart_backoff");
@@ -178,11 +179,11 @@ fn p2_a_killed_leader_doubles_no_start_and_loses_none() {
     let before = starts(&notes(&farm)).len();
     eventually_true("a restart under the new leader", SOON, || starts(&notes(&farm)).len() > before);
     farm.cli(&["kill", &runner]).ok();
-    let over = farm.runner(&runner);
-    assert_eq!(over["state"], "terminated", "{over}");
+    let ended = farm.runner(&runner);
+    assert_eq!(ended["state"], "terminated", "{ended}");
     // Every start has an epoch of its own, and every one but the first was a counted restart.
-    assert_eq!(over["restarts"].as_u64(), Some(restarted(&farm, &runner).len() as u64), "{over}");
-    let counted = over["restarts"].as_u64().unwrap_or_default() as usize;
+    assert_eq!(ended["restarts"].as_u64(), Some(restarted(&farm, &runner).len() as u64), "{ended}");
+    let counted = ended["restarts"].as_u64().unwrap_or_default() as usize;
     let started = starts(&notes(&farm)).len();
     assert!((counted..=counted + 1).contains(&started), "{started} starts and {counted} restarts");
 }
@@ -246,15 +247,15 @@ fn an_attached_terminal_and_a_followed_log_go_on_with_the_next_start() {
     client.type_bytes(b"two\r");
     client.receives("typed-two");
     client.receives("restart 2 of 3");
-    let said = |farm: &LocalFarm| fs::read_to_string(farm.path("logs/followed")).unwrap_or_default();
+    let read_log = |farm: &LocalFarm| fs::read_to_string(farm.path("logs/followed")).unwrap_or_default();
     eventually_true("both starts in the log", SOON, || {
-        let said = said(&farm);
-        said.contains("typed-one") && said.contains("typed-two") && said.contains("restart 1 of 3")
+        let log = read_log(&farm);
+        log.contains("typed-one") && log.contains("typed-two") && log.contains("restart 1 of 3")
     });
     farm.await_runner_that(&runner, "to run a third time", |r| {
         r["state"] == "running" && r["restart_attempts"] == 2
     });
     farm.cli(&["kill", &runner]).ok();
     assert!(client.wait().success(), "attach ended with a failure");
-    assert!(following.wait().success(), "logs -f ended with a failure: {}", said(&farm));
+    assert!(following.wait().success(), "logs -f ended with a failure: {}", read_log(&farm));
 }

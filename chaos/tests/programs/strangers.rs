@@ -15,7 +15,7 @@ use stratavore_chaos::http;
 
 /// Connections at each port: the number that once left a cluster without a leader.
 const SILENT: usize = 300;
-/// Opened at one port: a few for each of these times, however long a turn takes, since a port closes them after five seconds.
+/// Connections opened per port and per elapsed `TURN`. A slow loop opens more to catch up, since a port closes them after 5 s.
 const SILENT_AT_ONCE: usize = 8;
 const TURN: Duration = Duration::from_millis(100);
 
@@ -31,7 +31,7 @@ pub(super) fn raise_file_limit() {
 /// Connections that send nothing, and reconnect when the node closes them.
 struct Silent {
     ended: Arc<AtomicBool>,
-    /// At the port that has fewest.
+    /// The number of open connections at the port that has the fewest.
     open: Arc<AtomicUsize>,
     thread: Option<JoinHandle<()>>,
 }
@@ -59,7 +59,7 @@ impl Silent {
         Self { ended, open, thread: Some(thread) }
     }
 
-    /// Some connections are always in flight.
+    /// Waits until at least half of the connections are open at every port. Some are always reconnecting.
     fn await_most(&self) {
         eventually("silent connections at every port", SOON, || match self.open.load(Ordering::Relaxed) {
             enough if enough >= SILENT / 2 => Ok(()),
@@ -77,7 +77,7 @@ impl Drop for Silent {
 
 fn renew(port: u16, crowd: &mut Vec<TcpStream>, most: usize) {
     crowd.retain_mut(|silent| !is_closed(silent));
-    // Where nobody listens at the moment one attempt says so.
+    // Stop at the first failed attempt: the port's node may be down.
     let more = std::iter::repeat_with(|| silent(port)).map_while(Result::ok);
     crowd.extend(more.take((SILENT - crowd.len()).min(most)));
 }
@@ -123,7 +123,7 @@ fn silent_connections_lock_nobody_out() {
 }
 
 #[test]
-fn half_requests_at_the_http_port_hold_little_and_keep_no_probe_out() {
+fn half_sent_http_requests_use_few_descriptors_and_do_not_block_probes() {
     raise_file_limit();
     let farm = Plan::default().agents(0).start();
     let before = descriptors(&farm, 0);

@@ -18,10 +18,10 @@ const LINES_PER_SECOND: &str = "5000";
 const LEAD: usize = 6_000;
 /// Lines that arrive between two kills.
 const STEP: usize = 2_000;
-/// The runner's exit code: no code that a shell or a signal makes by accident.
+/// The runner's exit code: one that neither a shell nor a signal produces by accident.
 const EXIT_CODE: i64 = 42;
 
-/// A runner that writes numbered lines between two files' appearance.
+/// A runner that starts writing numbered lines when the file `go` appears, and exits when `stop` appears.
 struct Flood {
     runner: String,
     go: PathBuf,
@@ -46,7 +46,7 @@ impl Flood {
     /// Allows the runner to write `lines` lines in total.
     fn allow(&self, lines: usize) {
         let next = self.go.with_extension("next");
-        File::create(&next).and_then(|file| file.set_len(lines as u64)).expect("note the lines");
+        File::create(&next).and_then(|file| file.set_len(lines as u64)).expect("write the line limit");
         fs::rename(next, &self.go).expect("let the runner write");
     }
 
@@ -65,7 +65,7 @@ impl Flood {
 /// Kills the agent and starts it again, as soon as `arrived` has grown by some thousand lines, three times a round.
 fn kill_agent_under_output(farm: &mut LocalFarm, flood: &Flood, mut arrived: impl FnMut() -> usize) {
     let child = farm.pid_of(&flood.runner);
-    let mut flows = || {
+    let mut await_output = || {
         let before = arrived();
         eventually_true("output to flow", SOON, || {
             let now = arrived();
@@ -74,13 +74,13 @@ fn kill_agent_under_output(farm: &mut LocalFarm, flood: &Flood, mut arrived: imp
         });
     };
     for _ in 0..3 * survival::rounds() {
-        flows();
+        await_output();
         farm.kill_agent(0);
         assert!(is_alive(child), "the runner died with its agent");
         farm.start_agent(0);
-        assert_eq!(farm.pid_of(&flood.runner), child, "another process than before is shown as the runner");
+        assert_eq!(farm.pid_of(&flood.runner), child, "the runner's pid changed");
     }
-    flows();
+    await_output();
     assert!(is_alive(child));
 }
 
@@ -162,7 +162,7 @@ fn an_agent_is_away_for_long() {
     assert_eq!(
         (&back["epoch"], &back["pid"]),
         (&before["epoch"], &before["pid"]),
-        "a kept runner is never replaced"
+        "a `keep` runner is never replaced"
     );
     let types: Vec<String> = farm
         .events()

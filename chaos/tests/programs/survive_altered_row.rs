@@ -59,8 +59,11 @@ fn rows_that_fit_their_digest_are_altered() {
     let pid = farm.pid_of(&runner);
     let bad = leading_gateway(&farm);
     let bad_id = farm.node_id(bad);
-    let running = alter(&farm, bad, &[]);
-    assert!(running.code != Some(0) && running.stderr.contains("in use"), "it runs: {running}");
+    let attempt = alter(&farm, bad, &[]);
+    assert!(
+        attempt.code != Some(0) && attempt.stderr.contains("in use"),
+        "must refuse while the node runs: {attempt}"
+    );
     farm.kill_node_at(bad);
     assert!(alter(&farm, bad, &["--fit-digest"]).ok().stdout.contains("demo"));
     let obstacle = obstruct(&farm, bad);
@@ -71,7 +74,7 @@ fn rows_that_fit_their_digest_are_altered() {
     let leader = farm.await_another_leader(bad);
 
     is_shown_and_serves_nothing(&farm, bad, leader);
-    // It is no gateway: its former agent finds another node, and the runner keeps running.
+    // It no longer acts as a gateway: its former agent finds another node, and the runner keeps running.
     farm.kill_agent(0);
     farm.start_agent(0);
     eventually("the host to be connected elsewhere", SOON, || {
@@ -90,7 +93,7 @@ fn rows_that_fit_their_digest_are_altered() {
     assert_eq!(farm.metric(bad, "stratavore_quarantined"), Ok(1.0));
     assert_eq!(farm.metric(bad, "stratavore_state_rebuilds_total"), Ok(0.0));
 
-    std::fs::remove_file(obstacle).expect("clear the way");
+    std::fs::remove_file(obstacle).expect("remove the obstacle");
     assert_recovers(&mut farm, bad);
     assert_events_report(&farm, &bad_id);
     assert_eq!(farm.pid_of(&runner), pid);
@@ -118,7 +121,7 @@ fn is_shown_and_serves_nothing(farm: &LocalFarm, bad: usize, healthy: usize) {
     refused(&["events", "--since", "0", "--no-follow"]);
     refused(&["token", "list"]);
     refused(&["launch", "demo", "--detach", "--", "true"]);
-    // With the other endpoints at hand nobody notices.
+    // A client that also has the other nodes' endpoints gets correct answers.
     let paths = farm.cli(&["projects", "-o", "json"]).ok().items("ProjectList");
     assert!(paths.iter().all(|project| !text(project, "path").contains("altered")), "{paths:?}");
 }
@@ -129,9 +132,9 @@ fn assert_events_report(farm: &LocalFarm, bad_id: &str) {
         let start = format!("node {bad_id}: ");
         let about = |event: &Value| event["reason"].as_str().is_some_and(|reason| reason.starts_with(&start));
         let events = farm.events();
-        let told: Vec<_> =
+        let types: Vec<_> =
             events.iter().filter(|event| about(event)).map(|event| text(event, "type")).collect();
-        if told == ["node.quarantined", "node.rebuilt"] { Ok(()) } else { Err(format!("{told:?}")) }
+        if types == ["node.quarantined", "node.rebuilt"] { Ok(()) } else { Err(format!("{types:?}")) }
     });
 }
 
@@ -150,13 +153,13 @@ fn assert_recovers(farm: &mut LocalFarm, bad: usize) {
     assert!(paths.iter().all(|project| !text(project, "path").contains("altered")), "{paths:?}");
     assert_eq!(farm.node_as_shown(bad, bad).map(|node| node["quarantined"].clone()), Ok(Value::Null));
     let log = farm.nodes[bad].process.as_ref().expect("a started node").log();
-    for said in ["quarantined", "the state was rebuilt from a peer", "the quarantine is over"] {
-        assert!(log.contains(said), "the log does not say {said:?}:\n{log}");
+    for message in ["quarantined", "the state was rebuilt from a peer", "the quarantine is over"] {
+        assert!(log.contains(message), "the log does not say {message:?}:\n{log}");
     }
 }
 
 #[test]
-fn p24_rows_that_do_not_have_their_digest_are_found_at_the_start_and_never_served() {
+fn p24_rows_that_do_not_match_their_digest_are_detected_at_startup_and_never_served() {
     survival::each_round(rows_are_altered);
 }
 
@@ -167,7 +170,7 @@ fn rows_are_altered() {
     farm.kill_node_at(bad);
     alter(&farm, bad, &[]).ok();
     farm.spawn_node(bad);
-    // Whatever it answers from its first moment on, it is not what was altered.
+    // No answer may contain the altered row, not even right after startup.
     eventually_true("an answer", SOON, || {
         let ran = farm.cli_through(bad, &["--timeout", "1s", "projects", "--stale", "-o", "json"]);
         assert!(!ran.stdout.contains("altered"), "{ran}");
@@ -198,14 +201,18 @@ fn only_a_quarantined_node_has_it_all() {
     farm.cli_until_ok(&["new", "accepted", "--path", &farm.work().to_string_lossy()]);
     farm.kill_node_at(leader);
     farm.spawn_node(late);
-    eventually("the late node to lead with all that was accepted", 2 * SOON, || {
+    eventually("the lagging node to serve every accepted change", 2 * SOON, || {
         let ran = farm.cli_through(late, &["--timeout", "2s", "projects", "-o", "json"]);
         if ran.code == Some(0) && ran.stdout.contains("accepted") { Ok(()) } else { Err(ran.to_string()) }
     });
     assert_eq!(farm.launch("demo", &[], &["true"])["project"], "demo");
-    assert_eq!(farm.metric(bad, "stratavore_quarantined"), Ok(1.0), "it led, and served nothing");
+    assert_eq!(
+        farm.metric(bad, "stratavore_quarantined"),
+        Ok(1.0),
+        "it must still be quarantined after leading"
+    );
     farm.start_node_at(leader);
-    std::fs::remove_file(obstacle).expect("clear the way");
+    std::fs::remove_file(obstacle).expect("remove the obstacle");
     assert_recovers(&mut farm, bad);
 }
 

@@ -11,10 +11,10 @@ use stratavore_chaos::survival;
 
 const HOST: &str = "host-0";
 
-/// In the long form; less than a hold, which is how long a runner may go without contact.
+/// The duration of the cut in a long test run. It is less than a hold, which is how long a runner may go without contact.
 const CUT_FOR: Duration = Duration::from_secs(60);
 
-/// Enough to see the gap if there were one.
+/// Fast enough to reveal any gap in the output.
 const LINES_PER_SECOND: u32 = 2_000;
 
 /// Makes sure that the host's gateway is not the leader, so that the cut causes no election. Returns the gateway's

@@ -28,7 +28,7 @@ const SCAN_EVERY: Duration = Duration::from_millis(50);
 struct Single {
     name: &'static str,
     lock: PathBuf,
-    /// An argument that its process alone has.
+    /// A unique command-line argument that identifies the runner's process.
     word: String,
 }
 
@@ -42,7 +42,7 @@ impl Single {
         self.lock.with_extension("violations")
     }
 
-    /// Takes the lock for as long as its process lives; a second holder says so.
+    /// Returns a script that holds the lock while it runs, or records a violation if the lock is already taken.
     fn script(&self, probe: &Path) -> String {
         let (lock, violations) = (self.lock.display(), self.violations().display().to_string());
         format!(
@@ -64,16 +64,16 @@ fn shim_of(farm: &LocalFarm, runner: &str) -> i32 {
     let runners = farm.agents[0].data.join("runners");
     let entries = std::fs::read_dir(&runners).expect("the agent's runners").flatten();
     let own = entries.map(|entry| entry.path()).find(|path| path.to_string_lossy().contains(runner));
-    let facts =
-        std::fs::read(own.expect("the runner's directory").join("shim.json")).expect("the shim's facts");
-    let facts: serde_json::Value = serde_json::from_slice(&facts).expect("JSON");
-    facts["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).expect("a pid")
+    let bytes =
+        std::fs::read(own.expect("the runner's directory").join("shim.json")).expect("read shim.json");
+    let shim: serde_json::Value = serde_json::from_slice(&bytes).expect("JSON");
+    shim["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).expect("a pid")
 }
 
-/// Scans all processes until `enough` is set, and returns the words that two processes had at the same time.
-fn scan(words: &[String], enough: &AtomicBool) -> Vec<String> {
+/// Scans all processes until `done` is set, and returns those of `words` that were arguments of two processes at once.
+fn scan(words: &[String], done: &AtomicBool) -> Vec<String> {
     let mut doubled = Vec::new();
-    while !enough.load(Ordering::Acquire) {
+    while !done.load(Ordering::Acquire) {
         let all = processes::all();
         let count = |word: &String| all.iter().filter(|process| process.arguments.contains(word)).count();
         doubled.extend(words.iter().filter(|word| count(word) > 1).cloned());
@@ -92,7 +92,7 @@ fn on_host(farm: &LocalFarm, at: usize, flags: &[&str], single: &Single) -> Stri
 }
 
 #[test]
-fn p11_a_host_that_is_cut_off_ends_what_may_be_replaced_and_keeps_the_rest() {
+fn p11_a_cut_off_host_kills_its_stop_runners_and_leaves_its_keep_runners_running() {
     if !Network::is_possible() {
         return eprintln!("not tested: cutting networks needs root");
     }
@@ -115,15 +115,15 @@ fn a_host_is_cut_off() {
     let pids = [&plain_id, &frozen_id, &kept_id].map(|id| farm.pid_of(id));
     let shim = shim_of(&farm, &frozen_id);
     let words = [&plain, &frozen, &kept].map(|single| single.word.clone());
-    let enough = AtomicBool::new(false);
+    let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let scanner = scope.spawn(|| scan(&words, &enough));
-        let told = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let scanner = scope.spawn(|| scan(&words, &done));
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             farm.cut_host(0);
             let cut = Instant::now();
             farm.kill_agent(0);
             processes::signal(shim, Signal::STOP);
-            // By their deadline: a replacement that finds one alive writes that down.
+            // The lock checks the deadline: a replacement that finds its predecessor alive records a violation.
             eventually_true("both replaceable runners to be dead", SOON, || {
                 !is_alive(pids[0]) && !is_alive(pids[1])
             });
@@ -137,21 +137,21 @@ fn a_host_is_cut_off() {
             let lost = farm.await_runner(&kept_id, "lost");
             assert_eq!(lost["epoch"], before[2]["epoch"]);
             survival::lasts(cut, survival::either(Duration::ZERO, CUT_FOR));
-            assert!(is_alive(pids[2]), "a kept runner died");
+            assert!(is_alive(pids[2]), "the `keep` runner died");
             farm.heal_host(0);
             farm.start_agent(0);
             let back = farm.await_runner(&kept_id, "running");
             assert_eq!((&back["pid"], &back["epoch"]), (&before[2]["pid"], &before[2]["epoch"]));
         }));
-        enough.store(true, Ordering::Release);
+        done.store(true, Ordering::Release);
         let doubled = scanner.join().expect("the scanner");
-        told.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        assert!(doubled.is_empty(), "two incarnations at one instant: {doubled:?}");
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        assert!(doubled.is_empty(), "two instances ran at the same time: {doubled:?}");
     });
     for single in [&plain, &frozen, &kept] {
         let violations = std::fs::read_to_string(single.violations()).unwrap_or_default();
         assert!(violations.is_empty(), "{}: two held the lock: {violations}", single.name);
-        assert_eq!(with_argument(&single.word).len(), 1, "{} does not run once", single.name);
+        assert_eq!(with_argument(&single.word).len(), 1, "{} does not have exactly one process", single.name);
     }
 }
 

@@ -24,12 +24,12 @@ fn a_host_is_removed() {
     let through = (farm.gateway("host-0") + 1) % 3;
     farm.cli_through(through, &["hosts", "remove", "host-0", "--force"]).ok();
     let agent = farm.agents[0].process.as_mut().expect("a started agent");
-    eventually_true("the agent to be told and gone", SOON, || agent.log().contains("removed"));
-    eventually_true("its runner to be ended", SOON, || !is_alive(pid));
+    eventually_true("the agent to log its removal", SOON, || agent.log().contains("removed"));
+    eventually_true("its runner to be killed", SOON, || !is_alive(pid));
     let ended = farm.await_runner(&runner, "failed");
     assert_eq!(ended["reason"], "lost_with_host", "{ended}");
     let events = farm.events().len();
-    // It may try as often as it likes.
+    // A restarted agent is refused too.
     farm.agents[0].process.as_mut().expect("a started agent").kill9();
     farm.spawn_agent(0);
     let agent = farm.agents[0].process.as_mut().expect("a started agent");

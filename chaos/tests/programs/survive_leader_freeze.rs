@@ -13,7 +13,7 @@ const FROZEN_FOR: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(
 /// The output rate in the short and the long form of the test.
 const LINES_PER_SECOND: [u32; 2] = [200, 1_000];
 
-/// Events are ordered by the log; what a client saw once stays where it was.
+/// Returns the events' ids. Events are in log order, so an event that a client has seen never changes position.
 fn ids(events: &[serde_json::Value]) -> Vec<String> {
     events.iter().map(|event| text(event, "id")).collect()
 }
@@ -52,7 +52,7 @@ fn p7_a_thawed_leader_commits_nothing_and_grants_nothing_of_its_old_term() {
         for at in 0..3 {
             let ran = farm.cli_through(at, &["events", "--since", "0", "--no-follow", "-o", "json"]).ok();
             let now = ids(&ran.json_lines());
-            assert_eq!(seen[..], now[..seen.len()], "node {at} tells another story");
+            assert_eq!(seen[..], now[..seen.len()], "node {at} has a different event history");
         }
     });
     for (flood, before) in floods.iter().zip(&before) {

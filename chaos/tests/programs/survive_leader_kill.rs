@@ -48,7 +48,7 @@ fn killing_the_leader_loses_no_output_process_or_launch() {
         let after = farm.await_runner(&flood.runner, "running");
         assert_eq!((&after["pid"], &after["epoch"]), (&before["pid"], &before["epoch"]));
 
-        // And the dead one comes back as one of three.
+        // The killed node rejoins as one of three voters.
         farm.start_node_at(leader);
         farm.await_voters(3);
         viewers.iter().for_each(|viewer| viewer.sees_more(20_000));

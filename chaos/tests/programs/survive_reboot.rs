@@ -27,16 +27,16 @@ const LATE_ADDRESS: &str = "10.99.0.1";
 /// The container's files and settings, which persist across boots.
 struct Machine {
     place: tempfile::TempDir,
-    /// Its control group, seen from here.
+    /// The path of its cgroup, outside the container.
     group: PathBuf,
-    /// The controller was switched on for it.
+    /// Whether the test has enabled `CONTROLLER`, which must be disabled again on drop.
     gives: bool,
     running: Option<Running>,
 }
 
 struct Running {
     container: Child,
-    /// Its systemd, as this machine numbers it.
+    /// The pid of its systemd, as seen from outside the container.
     init: i32,
 }
 
@@ -70,11 +70,11 @@ impl Machine {
         self.place.path().join(name)
     }
 
-    /// The shipped units, with the programs where the container has them.
+    /// Installs the shipped systemd units, with the program paths changed to `PROGRAMS`.
     fn install(&self) {
         let deploy =
             Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().find(|dir| dir.join("deploy/systemd").is_dir());
-        let shipped = deploy.expect("the clone").join("deploy/systemd");
+        let shipped = deploy.expect("the repository root").join("deploy/systemd");
         for entry in fs::read_dir(shipped).expect("deploy/systemd").flatten() {
             let text = fs::read_to_string(entry.path()).expect("a unit").replace("/usr/local/bin", PROGRAMS);
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -84,9 +84,9 @@ impl Machine {
             };
             fs::write(to, text).expect("write a unit");
         }
-        // Nobody manages its network, which is there at once.
-        let waits = self.path("units").join("systemd-networkd-wait-online.service");
-        std::os::unix::fs::symlink("/dev/null", waits).expect("mask a unit");
+        // The container has no network manager, so mask the unit that waits for one.
+        let wait_online = self.path("units").join("systemd-networkd-wait-online.service");
+        std::os::unix::fs::symlink("/dev/null", wait_online).expect("mask a unit");
         self.unit(TARGET, "[Unit]\nRequires=basic.target\nAfter=basic.target\nWants=stratavored.service stratavore-agent.service\n");
     }
 
@@ -123,7 +123,7 @@ impl Machine {
             .stderr(fs::File::create(self.path("nspawn")).expect("a log"));
         let container = nspawn.spawn().expect("start the container");
         let children = format!("/proc/{0}/task/{0}/children", container.id());
-        let init = eventually("the container has a first process", SOON, || {
+        let init = eventually("the container's init process", SOON, || {
             let text = fs::read_to_string(&children).map_err(|error| self.said(&error.to_string()))?;
             let mut pids = text.split_whitespace().filter_map(|pid| pid.parse().ok());
             pids.find(|pid| is_first(*pid)).ok_or_else(|| self.said("none yet"))
@@ -138,7 +138,7 @@ impl Machine {
 
     /// Runs a shell line in the container, and returns its output or its error.
     fn ask(&self, line: &str) -> Result<String, String> {
-        let init = self.running.as_ref().expect("it runs").init.to_string();
+        let init = self.running.as_ref().expect("a booted container").init.to_string();
         let output = Command::new("nsenter")
             .args(["--all", "--target", &init, "sh", "-c", line])
             .env("PATH", format!("{PROGRAMS}:/usr/bin:/usr/sbin"))
@@ -162,12 +162,12 @@ impl Machine {
         self.ask("journalctl --no-pager -n 60 -o cat").unwrap_or_default()
     }
 
-    /// The command line, as the cluster's administrator.
+    /// Runs the CLI in the container as the cluster's administrator.
     fn cli(&self, line: &str) -> Result<String, String> {
         self.ask(&format!("stratavore --context /var/lib/stratavore/admin.yaml {line}"))
     }
 
-    /// The runner of that name once `wanted` is true of it.
+    /// Waits until the named runner satisfies `wanted`, and returns it.
     #[track_caller]
     fn runner(&self, name: &str, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         eventually(what, 2 * SOON, || {
@@ -210,7 +210,7 @@ impl Machine {
     fn power_off(&mut self) -> Duration {
         let since = Instant::now();
         self.ok("systemctl --no-block poweroff");
-        let mut running = self.running.take().expect("it runs");
+        let mut running = self.running.take().expect("a booted container");
         eventually_true("the machine is off", 4 * SOON, || {
             running.container.try_wait().is_ok_and(|ended| ended.is_some())
         });
@@ -235,7 +235,7 @@ impl Drop for Machine {
     }
 }
 
-/// Whether the process is pid 1 in its own namespace: before that, nspawn has helpers.
+/// Whether the process is pid 1 in its own namespace: nspawn starts helper processes before init.
 fn is_first(pid: i32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();
@@ -252,7 +252,7 @@ fn remove_groups(dir: &Path) {
     fs::remove_dir(dir).ok();
 }
 
-/// Its state, and its process as the container numbers it.
+/// Whether the runner is running and has a pid.
 fn running(runner: &Value) -> bool {
     runner["state"] == "running" && !runner["pid"].is_null()
 }
@@ -265,7 +265,7 @@ fn an_agent_starts_again_beside_live_runners_and_a_reboot_loses_nothing() {
     machine.cli("launch demo --detach --name first -- sleep 100000").expect("a launch");
     let first = machine.runner("first", "it runs", running);
 
-    // From here on runners have a controller, as they have limits elsewhere.
+    // From here on the runners' cgroups have a controller enabled, as on a host that enforces limits.
     machine.give_controller();
     machine.ok("systemctl restart stratavore-agent");
     machine.cli("launch demo --detach --name kept -- sleep 100000").expect("a launch");
@@ -274,23 +274,23 @@ fn an_agent_starts_again_beside_live_runners_and_a_reboot_loses_nothing() {
     let (kept, moves) =
         (machine.runner("kept", "it runs", running), machine.runner("moves", "it runs", running));
     let group = machine.ok(&format!("sed -n s/^0:://p /proc/{}/cgroup", kept["pid"]));
-    let given = format!("cat '/sys/fs/cgroup{group}/../cgroup.subtree_control'");
-    assert_eq!(machine.ok(&given), CONTROLLER, "{group}");
+    let read_controllers = format!("cat '/sys/fs/cgroup{group}/../cgroup.subtree_control'");
+    assert_eq!(machine.ok(&read_controllers), CONTROLLER, "{group}");
 
     machine.ok("systemctl restart stratavore-agent");
     machine.ok("systemctl kill --signal=KILL --kill-whom=main stratavore-agent");
     eventually("the agent is back", SOON, || machine.ask("systemctl is-active stratavore-agent"));
     for before in [&first, &kept, &moves] {
         let name = before["name"].as_str().expect("a name");
-        let after = machine.runner(name, "it runs on", running);
+        let after = machine.runner(name, "the runner to still be running", running);
         assert_eq!((&after["pid"], &after["epoch"]), (&before["pid"], &before["epoch"]), "{name}");
     }
-    machine.cli("kill first").expect("orders reach what an earlier agent started");
+    machine.cli("kill first").expect("kill a runner that an earlier agent process started");
 
     let took = machine.power_off();
     eprintln!("power_off {} ms", took.as_millis());
     machine.boot();
-    let kept = machine.runner("kept", "its end is told", |runner| !runner["ended_at"].is_null());
+    let kept = machine.runner("kept", "its exit to be reported", |runner| !runner["ended_at"].is_null());
     assert_eq!(kept["reason"], "host_shutdown", "{kept}");
     machine.runner("moves", "it runs again", |runner| running(runner) && runner["epoch"] != moves["epoch"]);
 }
@@ -317,22 +317,22 @@ fn with_the_shipped_drop_ins_every_runner_has_its_persons_account() {
     assert_eq!(eventually("an exec", SOON, || machine.cli(inside)), "sv-admin\n2");
     machine.power_off();
     machine.boot();
-    machine.runner("first", "its end is told", |runner| runner["reason"] == "host_shutdown");
+    machine.runner("first", "its exit to be reported", |runner| runner["reason"] == "host_shutdown");
 }
 
 #[test]
 fn a_node_whose_address_comes_late_serves_when_it_is_there() {
     let Some(mut machine) = Machine::new() else { return };
-    let address_comes = format!("ip address add {LATE_ADDRESS}/24 dev lo");
+    let add_address = format!("ip address add {LATE_ADDRESS}/24 dev lo");
     machine.boot();
-    machine.ok(&address_comes);
+    machine.ok(&add_address);
     machine.found_cluster(LATE_ADDRESS);
     machine.power_off();
 
     machine.boot();
     lasts(Instant::now(), either(Duration::from_secs(3), Duration::from_secs(60)));
-    assert!(machine.cli("status").is_err(), "who answers?");
-    machine.ok(&address_comes);
+    assert!(machine.cli("status").is_err(), "the node answered before its address existed");
+    machine.ok(&add_address);
     eventually("the node answers", SOON, || machine.cli("status"));
     eventually("its host is back", SOON, || machine.cli("hosts -o json | grep '\"state\": *\"ready\"'"));
 }
@@ -341,7 +341,7 @@ fn a_node_whose_address_comes_late_serves_when_it_is_there() {
 fn commands_run_as_root_leave_the_services_working() {
     let Some(mut machine) = Machine::new() else { return };
     machine.boot();
-    // As Debian names a machine; and a name whose first address is another machine's.
+    // `debian` resolves to loopback, as Debian sets up a host name. The first address of `twice` is another machine's.
     machine.ok("printf '127.0.1.1 debian\n10.99.0.9 twice\n10.99.0.1 twice\n' >/etc/hosts; echo 'multi on' >/etc/host.conf");
     machine.ok(&format!("echo 'hosts: files' >>/etc/nsswitch.conf; ip address add {LATE_ADDRESS}/32 dev lo"));
     let said = machine.ok("stratavored init --data-dir /run/other --advertise debian 2>&1");
@@ -353,7 +353,7 @@ fn commands_run_as_root_leave_the_services_working() {
 
     machine.cli("launch demo --name first -- sleep 100000").expect("a launch");
     let pid = machine.runner("first", "it runs", running)["pid"].clone();
-    // What sudo and rootless containers need.
+    // sudo and rootless containers need NoNewPrivs off and a non-empty capability bounding set.
     machine
         .ok(&format!("grep 'NoNewPrivs:.0' /proc/{pid}/status && ! grep 'CapBnd:.0*$' /proc/{pid}/status"));
 
@@ -365,11 +365,11 @@ fn commands_run_as_root_leave_the_services_working() {
     machine.ok("stratavore-agent stop --data-dir /var/lib/stratavore-agent --runners");
     assert_eq!(machine.ok("find /var/lib/stratavore/ /var/lib/stratavore-agent -user root"), "");
     machine.ok(&format!("! test -e /proc/{pid} && systemctl restart stratavore-agent stratavored"));
-    machine.runner("first", "its end is told", |runner| runner["reason"] == "host_stopped");
+    machine.runner("first", "its exit to be reported", |runner| runner["reason"] == "host_stopped");
 }
 
 #[test]
-fn an_ordinary_user_is_warned_of_the_logout_and_the_advice_keeps_the_cluster() {
+fn an_ordinary_user_is_warned_that_logout_stops_the_cluster_and_lingering_prevents_it() {
     let Some(mut machine) = Machine::new() else { return };
     fs::write(machine.path("users/person.conf"), "u person 1234 - /var/lib/person /bin/sh\n")
         .expect("a user");
@@ -377,14 +377,16 @@ fn an_ordinary_user_is_warned_of_the_logout_and_the_advice_keeps_the_cluster() {
     machine.ok("install -d -o person /var/lib/person; mkdir -p /etc/pam.d; printf '[Login]\nUserStopDelaySec=0\n' >/etc/systemd/logind.conf");
     machine.ok("printf '%s required pam_%s.so\n' auth permit account permit session systemd | tee /etc/pam.d/login >/etc/pam.d/systemd-user");
     machine.ok("systemctl start dbus && systemctl restart systemd-logind");
-    // A login, a desktop's terminal in it, and the logout.
+    // Logs in, runs `line` in a user scope as a desktop terminal would, and logs out.
     let login = |line: &str| {
         let session = "systemd-run --quiet --wait --pipe --setenv=PATH --property=PAMName=login --uid=person";
         machine.ok(&format!("{session} systemd-run --quiet --user --scope sh -c '{line}' 2>&1"))
     };
     let said = login("stratavore up && stratavore doctor");
     assert_eq!(said.matches("loginctl enable-linger").count(), 2, "{said}");
-    eventually("the logout to end it, as was said", SOON, || machine.ask("! pgrep -au person"));
+    eventually("the logout to kill the user's processes, as warned", SOON, || {
+        machine.ask("! pgrep -au person")
+    });
 
     machine.ok("loginctl enable-linger person");
     let said = login(

@@ -60,7 +60,7 @@ fn trust(agent: &Agent) -> Value {
     serde_json::from_str(&trust).unwrap_or_default()
 }
 
-/// Runs `cluster snapshot`, and waits until every agent knows what it changed.
+/// Runs `cluster snapshot`, and waits until every agent trusts the node that a restore of this backup would create.
 fn backup(farm: &LocalFarm, name: &str) -> PathBuf {
     let file = farm.path(name);
     farm.cli(&["cluster", "snapshot", &file.to_string_lossy()]).ok();
@@ -106,7 +106,7 @@ fn an_older_backup_is_restored() {
     let unused = farm.token("host", &[]);
     let file = backup(&farm, "backup");
 
-    // All of this the backup does not know.
+    // None of the following is in the backup.
     let newer = [starts.running(&farm, &["--host", "host-0"]), starts.running(&farm, &["--host", "host-1"])];
     farm.cli(&["kill", &killed]).ok();
     farm.cli(&["hosts", "label", "host-1", "late=yes"]).ok();
@@ -117,24 +117,28 @@ fn an_older_backup_is_restored() {
     farm.freeze_agent(1);
     lose_all_nodes(&mut farm);
     farm.nodes.truncate(1);
-    let made = farm.try_restore(&file, &[]).ok();
-    for word in ["incarnation 2", "admin-2", "come by themselves", "stratavored run"] {
-        assert!(made.stdout.contains(word), "no word of '{word}': {made}");
+    let restored = farm.try_restore(&file, &[]).ok();
+    for word in ["incarnation 2", "admin-2", "reconnect by themselves", "stratavored run"] {
+        assert!(restored.stdout.contains(word), "the output lacks '{word}': {restored}");
     }
     farm.start_node();
     farm.await_host("host-0", "ready");
 
-    // One host has not listed its runners: one of them is still waiting in the backup.
+    // The frozen host has not reported its runners yet, and one of them is still pending in the backup.
     farm.cli(&["hosts", "label", "host-0", "late=yes", "never=yes"]).ok();
     let fresh = starts.running(&farm, &["--label", "late=yes"]);
     for id in [&placed_later, &waiting] {
-        assert_eq!(shown(&farm, id)["state"], "pending", "it was placed before every host had listed");
+        assert_eq!(
+            shown(&farm, id)["state"],
+            "pending",
+            "it was placed before every host had reported its runners"
+        );
         let why = farm.cli(&["explain", id]).ok();
         assert!(why.stdout.contains("recovery") && why.stdout.contains("host-1"), "{why}");
     }
     let status = farm.cli(&["cluster", "status"]).ok();
     assert!(
-        status.stdout.contains("from before it are not placed") && status.stdout.contains("host-1"),
+        status.stdout.contains("from before the recovery get no host") && status.stdout.contains("host-1"),
         "{status}"
     );
 
@@ -147,7 +151,7 @@ fn an_older_backup_is_restored() {
         let orphan = farm.await_runner(id, "running");
         assert_eq!((&orphan["project"], orphan["pid"].as_i64()), (&"orphaned".into(), Some((*pid).into())));
     }
-    // It was ended after the restored state, which its host still knows.
+    // This runner was killed after the backup was taken, and its host still remembers that.
     assert_eq!(farm.await_runner(&killed, "terminated")["reason"], "killed");
     assert_eq!(farm.await_runner(&before, "running")["pid"].as_i64(), Some(alive[0].into()));
     assert!(alive.iter().chain(&agents).all(|pid| is_alive(*pid)), "something was killed");
@@ -168,7 +172,7 @@ fn an_older_backup_is_restored() {
 }
 
 #[test]
-fn p1_what_is_left_of_the_old_cluster_gets_no_host_and_learns_that_it_is_out() {
+fn p1_old_nodes_that_return_after_a_restore_do_not_get_the_host_back() {
     survival::each_round(the_old_cluster_comes_back);
 }
 
@@ -230,17 +234,19 @@ fn one_backup_is_restored_twice() {
     farm.try_restore(&file, &[]).ok();
     farm.start_node();
     // The cluster knows of the host before the host knows of the cluster.
-    eventually_true("the agent to follow the first", SOON, || trust(&farm.agents[0])["incarnation"] == 2);
+    eventually_true("the agent to follow the first restored cluster", SOON, || {
+        trust(&farm.agents[0])["incarnation"] == 2
+    });
     farm.kill_node();
     fs::rename(farm.node_data(), farm.path("first")).expect("put the first restore aside");
     farm.try_restore(&file, &[]).ok();
     farm.start_node();
     let log = farm.path("logs/agent-0.log");
-    eventually_true("the agent to refuse the second", SOON, || {
+    eventually_true("the agent to refuse the second restored cluster", SOON, || {
         fs::read_to_string(&log).unwrap_or_default().contains("restored twice")
     });
     assert!(is_alive(pid));
-    // Its operator may choose otherwise.
+    // The operator can make the agent trust the second cluster instead.
     let agent = |farm: &LocalFarm, words: &[&str]| {
         let mut command = farm.command(&farm.binaries().agent());
         run(command.args(words).arg("--data-dir").arg(&farm.agents[0].data))
@@ -250,7 +256,7 @@ fn one_backup_is_restored_twice() {
     agent(&farm, &["stop"]).ok();
     agent(&farm, &["trust", "--node", &node]).ok();
     farm.start_agent(0);
-    assert!(is_alive(pid), "the change of clusters cost a runner");
+    assert!(is_alive(pid), "the runner died when the agent changed clusters");
 }
 
 #[test]
@@ -309,10 +315,10 @@ fn a_later_host_has_what_the_backup_has_waiting() {
     farm.start_node();
     farm.await_host("host-0", "ready");
 
-    // Every host of the backup has listed, and one of them would do.
+    // Every host in the backup has reported its runners, and one of them now fits the pending runner.
     farm.cli(&["hosts", "label", "host-0", "late=yes"]).ok();
     let fresh = starts.running(&farm, &["--label", "late=yes"]);
-    let forgotten = eventually("the cluster to miss the host", SOON, || {
+    let forgotten = eventually("the host to be shown as forgotten", SOON, || {
         let hosts = farm.cli(&["hosts", "-o", "json"]).ok().items("HostList");
         let forgotten = hosts.iter().find(|host| host["forgotten"] == true);
         forgotten.map(|host| text(host, "name")).ok_or_else(|| format!("{hosts:?}"))
@@ -324,7 +330,7 @@ fn a_later_host_has_what_the_backup_has_waiting() {
         assert!(all.contains(&forgotten) && all.contains("join --again"), "{words:?}: {said}");
     }
     let log = farm.path("logs/agent-1.log");
-    eventually_true("the agent to say what helps", SOON, || {
+    eventually_true("the agent to suggest `join --again`", SOON, || {
         fs::read_to_string(&log).unwrap_or_default().contains("join --again")
     });
 
@@ -375,7 +381,7 @@ fn one_node_goes_on_alone() {
     starts.running(&farm, &[]);
     starts.none_ran_twice();
 
-    // An old disk that turns up again is told, and new nodes bring the cluster back to full size.
+    // A node started from an old disk learns that it was removed. New nodes bring the cluster back to full size.
     let mut late = farm.command(&farm.binaries().node());
     let late = late.arg("run").arg("--data-dir").arg(farm.path("old"));
     run(late).exits(REMOVED).says(&["removed", "join again"]);

@@ -40,22 +40,22 @@ fn p1_a_recovery_is_refused_while_the_others_can_serve() {
     recover(&farm, 1).refused(5, &["the quorum is not lost", "would form one", "stratavored run"]);
     farm.start_node_at(1);
     farm.project("still-there");
-    // Without the others it is lost, and an interrupted recovery is not half a cluster.
+    // Without the other nodes the quorum really is lost. After an interrupted recovery the node must refuse to start.
     farm.kill_node_at(1);
     farm.kill_node_at(2);
     let unfinished = farm.nodes[1].data.join("recovering");
-    eventually("a recovery to die on its way", SOON, || {
+    eventually("a recovery to be killed midway", SOON, || {
         let mut recovery = farm.node_command(1, "recover").args(RECOVER).spawn().expect("start a recovery");
-        while !unfinished.exists() && recovery.try_wait().expect("ask for its end").is_none() {
+        while !unfinished.exists() && recovery.try_wait().expect("poll the recovery").is_none() {
             std::thread::yield_now();
         }
         recovery.kill().ok();
-        recovery.wait().expect("wait for its end");
+        recovery.wait().expect("wait for the recovery");
         if unfinished.exists() { Ok(()) } else { Err("it was through") }
     });
     farm.run_node_at_to_end(1).exits(10).says(&[
         "half recovered",
-        "repeat it",
+        "run the recovery again",
         "--accept-loss --lost-quorum",
     ]);
     recover(&farm, 1).ok();
@@ -88,10 +88,10 @@ fn p1_recovering_a_cut_off_node_alone_leaves_the_old_cluster_running() {
     });
     farm.network.as_ref().expect("a network").heal(&place);
     eventually("the others to hear that they are removed", SOON, || {
-        let told = others.iter().any(|at| log_of(&farm, *at).contains("has a quorum and keeps running"));
-        if told { Ok(()) } else { Err("not heard yet") }
+        let logged = others.iter().any(|at| log_of(&farm, *at).contains("has a quorum and keeps running"));
+        if logged { Ok(()) } else { Err("not heard yet") }
     });
-    // An agent that starts anew knows all three, and one of them has a higher incarnation.
+    // A restarted agent knows all three, and one of them has a higher incarnation.
     farm.kill_agent(0);
     farm.spawn_agent(0);
     starts_through(&farm, others[0], "host-0");
@@ -104,7 +104,7 @@ fn p1_recovering_a_cut_off_node_alone_leaves_the_old_cluster_running() {
     assert!(alive.iter().all(|pid| is_alive(*pid)), "a runner died");
 }
 
-/// Runs `cluster snapshot`, and waits until every agent knows what it changed.
+/// Runs `cluster snapshot`, and waits until every agent trusts the node that a restore of this backup would create.
 fn backup(farm: &LocalFarm) -> PathBuf {
     let file = farm.path("backup");
     farm.cli(&["cluster", "snapshot", &file.to_string_lossy()]).ok();
@@ -135,7 +135,10 @@ fn p30_a_backup_that_is_restored_while_a_quorum_serves_takes_no_host_away() {
         farm.spawn_agent(at);
     }
     HOSTS.into_iter().for_each(|host| starts_through(&farm, 1, host));
-    assert!(farm.agents.iter().all(|agent| trust(agent)["incarnation"] == 1), "a host has left");
+    assert!(
+        farm.agents.iter().all(|agent| trust(agent)["incarnation"] == 1),
+        "a host switched to the restored cluster"
+    );
     let started = || fs::read_to_string(&starts).expect("what the runners wrote").lines().count();
     assert_eq!(started(), 2, "something was started twice");
     assert!(pids.iter().all(|pid| is_alive(*pid)), "a runner died");

@@ -12,7 +12,7 @@ const HOSTS: [usize; 2] = [50, 150];
 
 /// All joins run concurrently, as far as two cores allow.
 fn start_join(farm: &LocalFarm, host: usize, token: &std::path::Path) -> Child {
-    // Each begins at another node, and has the others to go on with.
+    // The hosts try different nodes first, and fall back to the others.
     let servers: Vec<String> = (0..3).map(|at| farm.nodes[(host + at) % 3].join_server()).collect();
     let mut command = farm.command(&farm.binaries().agent());
     command.arg("join").arg("--data-dir").arg(data(farm, host)).arg("--server").arg(servers.join(","));
@@ -50,7 +50,7 @@ fn one_joins_of(count: usize) {
     });
     let joined: Vec<usize> = (0..count).filter(|host| codes[*host] == 0).collect();
     let hosts = farm.cli_until_ok(&["hosts", "--all", "-o", "json"]).items("HostList");
-    // A join whose answer was lost with the leader has joined, whatever it could tell its user.
+    // If the response was lost with the leader, the host has joined even though its command reported a failure.
     assert!(joined.len() <= 1, "{joined:?} joined with one token; {hosts:?}");
     assert_eq!(hosts.len(), 1, "the cluster counts {hosts:?}");
     for host in &joined {

@@ -17,7 +17,7 @@ use stratavore_chaos::terminal::Terminal;
 /// The pause between typed lines. It is short, so that typing continues throughout an outage.
 const LINE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Lines that show that typing goes on.
+/// The number of further lines that `types_more` waits for.
 const MORE_LINES: usize = 100;
 
 /// More lines than all buffers between client and runner can hold.
@@ -164,10 +164,10 @@ fn a_megabyte_that_is_pasted_while_agent_and_gateway_die_arrives_once() {
 }
 
 #[test]
-fn a_file_that_is_piped_in_while_the_agent_dies_arrives_whole_and_with_its_end() {
+fn a_file_that_is_piped_in_while_the_agent_dies_arrives_complete_and_followed_by_eof() {
     let mut farm = LocalFarm::start();
     let (go, typed) = (farm.path("go"), farm.path("typed.txt"));
-    // The first line says that the client is there; a shell reads no byte more than that.
+    // The first line shows that the client is attached. The shell's `read` consumes nothing beyond that line.
     let first = format!("read -r first; echo \"$first\" | tee {};", typed.display());
     let wait = format!("{first} while [ ! -e {} ]; do sleep 0.02; done;", go.display());
     let (runner, file) = copying(&farm, &["--no-tty"], &wait);
@@ -201,11 +201,11 @@ fn what_is_sent_while_the_agent_dies_is_typed_once() {
         let (text, id) = (line(sent), format!("00000000-0000-4000-8000-{sent:012}"));
         let arguments = ["send", &runner, &text, "--key", "enter", "--request-id", &id];
         let mut sending = farm.cli_command(&arguments).spawn().unwrap();
-        // Before, after, or in the midst of it.
+        // The kill may come before, during or after the `send`.
         farm.kill_agent(0);
         farm.start_agent(0);
         sending.wait().unwrap();
-        // Whatever came of it, the same again types nothing twice.
+        // Whether or not it succeeded, a retry with the same request id must not type the line twice.
         farm.cli_until_ok(&arguments);
         sent += 1;
     }

@@ -24,14 +24,15 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// A user who works with one release's command line, whatever happens to the farm meanwhile.
 struct Person {
     template: Command,
-    /// A runner that takes what is typed.
+    /// The id of a runner that reads input.
     reader: String,
+    /// The number of completed rounds of commands.
     days: usize,
     failed: Vec<String>,
 }
 
 impl Person {
-    /// With the command line that the farm has now.
+    /// Uses the CLI release that the farm currently uses.
     fn new(farm: &LocalFarm, reader: &str) -> Self {
         Self { template: farm.cli_command(&[]), reader: reader.to_owned(), days: 0, failed: Vec::new() }
     }
@@ -79,7 +80,7 @@ impl Person {
     #[track_caller]
     fn has_never_failed(&self) {
         assert!(self.failed.is_empty(), "{} commands failed:\n{}", self.failed.len(), self.failed.join("\n"));
-        assert!(self.days > 0, "nobody worked");
+        assert!(self.days > 0, "no round of commands was completed");
     }
 }
 
@@ -113,12 +114,12 @@ impl Survivors {
     }
 }
 
-/// Works concurrently with the changes until they are done. The lock's holder has exclusive use of the cluster.
+/// Runs the person's commands in a loop until `changes` returns. `changes` can pause them by taking the lock.
 fn beside(person: &mut Person, changes: impl FnOnce(&Mutex<()>)) {
-    let (enough, at_work) = (AtomicBool::new(false), Mutex::new(()));
+    let (done, at_work) = (AtomicBool::new(false), Mutex::new(()));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            while !enough.load(Ordering::Acquire) {
+            while !done.load(Ordering::Acquire) {
                 let working = at_work.lock().unwrap_or_else(PoisonError::into_inner);
                 person.works();
                 drop(working);
@@ -126,9 +127,9 @@ fn beside(person: &mut Person, changes: impl FnOnce(&Mutex<()>)) {
                 std::thread::sleep(ROUND_PAUSE);
             }
         });
-        let made = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| changes(&at_work)));
-        enough.store(true, Ordering::Release);
-        made.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| changes(&at_work)));
+        done.store(true, Ordering::Release);
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
 }
 
@@ -166,11 +167,11 @@ fn upgrade(old: &Binaries) {
     let new = Binaries::locate();
     let mut farm = Plan::default().nodes(3).agents(2).programs(old).start();
     farm.project("demo");
-    let lives = Survivors::begin(&farm);
+    let survivors = Survivors::begin(&farm);
     let reader = farm.running("demo", &["--host", "host-0"], &["cat"]);
     let mut person = Person::new(&farm, &reader);
 
-    // Today's command line works with a cluster of old programs too.
+    // The current CLI also works with a cluster of old programs.
     farm.use_programs(&new);
     let mut early = Person::new(&farm, &reader);
     early.works();
@@ -179,19 +180,19 @@ fn upgrade(old: &Binaries) {
     beside(&mut person, |at_work| {
         for (at, programs) in [(0, &new), (0, old), (0, &new), (1, &new), (2, &new)] {
             node_with(&mut farm, at, programs);
-            lives.assert_alive("a node was changed");
+            survivors.assert_alive("a node was changed");
             agree(&farm, at_work);
         }
         for (at, programs) in [(0, &new), (0, old), (0, &new), (1, &new)] {
             agent_with(&mut farm, at, programs);
-            lives.assert_alive("an agent was changed");
+            survivors.assert_alive("an agent was changed");
             agree(&farm, at_work);
         }
         let before = version(&farm);
-        // The last node may not have said yet what it knows.
+        // Retried, because the last node may not have reported its supported version yet.
         farm.cli_until_ok(&["cluster", "finalize"]);
         assert!(version(&farm) > before, "the cluster is still at version {before}");
-        lives.assert_alive("the cluster was finalized");
+        survivors.assert_alive("the cluster was finalized");
         agree(&farm, at_work);
     });
     person.has_never_failed();
@@ -205,8 +206,8 @@ fn upgrade(old: &Binaries) {
     farm.use_programs(&new);
     farm.start_node_at(2);
     farm.await_voters(3);
-    lives.floods.iter().for_each(|flood| flood.end(&farm));
-    lives.viewers.into_iter().for_each(Viewer::saw_everything);
+    survivors.floods.iter().for_each(|flood| flood.end(&farm));
+    survivors.viewers.into_iter().for_each(Viewer::saw_everything);
 }
 
 /// The cluster's version: which commands are in force.
@@ -224,7 +225,7 @@ enum Old {
 }
 
 #[test]
-fn where_an_old_program_confirms_nothing_the_terminal_says_so_and_nothing_comes_twice() {
+fn if_an_old_program_does_not_acknowledge_input_the_client_warns_and_nothing_is_duplicated() {
     let old = first::programs();
     [Old::Shim, Old::Node].into_iter().for_each(|part| assert_input_loss_is_reported(&old, part));
 }
@@ -257,7 +258,7 @@ fn assert_input_loss_is_reported(old: &Binaries, part: Old) {
     assert!(client.wait().success(), "{}", client.grid());
     farm.await_runner(&runner, "terminated");
     let got = std::fs::read_to_string(&file).expect("read what arrived");
-    // Where input is missing, halves of two lines form one line, which is none of ours.
+    // Where input is missing, halves of two lines form one line, which `number` may reject.
     let numbers: Vec<usize> = got.lines().filter_map(number).collect();
     let wrong = numbers.windows(2).find(|pair| pair[0] >= pair[1]);
     let ends = (numbers.first(), numbers.last());

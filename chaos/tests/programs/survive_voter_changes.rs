@@ -29,7 +29,7 @@ fn voters_change() {
         assert_eq!(second, 1);
     });
 
-    // The disk of one is gone: another one with an empty disk takes its place in one step.
+    // One voter loses its disk, and a new node with an empty disk replaces it in one step.
     let lost = farm.follower();
     let lost_id = farm.node_id(lost);
     acknowledged.extend(farm.under_launches(|farm| {
@@ -41,7 +41,7 @@ fn voters_change() {
         farm.await_voters(3);
     }));
 
-    // The leader itself leaves, and knows it.
+    // The leader itself is removed, and exits with an error.
     let leader = farm.leader();
     let leader_id = farm.node_id(leader);
     acknowledged.extend(farm.under_launches(|farm| {
@@ -68,29 +68,29 @@ fn a_follower_is_away() {
     let mut farm = Plan::default().nodes(3).agents(1).kept_log_entries(KEPT).start();
     farm.cli(&["new", "demo", "--path", "/tmp", "--max-runners", "10000"]).ok();
     let leader = farm.leader();
-    // Not the first: that is the one that the entries are written through.
+    // Not node 0, because `write_entries` sends its requests there.
     let away = (1..3).find(|at| *at != leader).expect("a follower");
-    let figure = |farm: &LocalFarm, at: usize, name: &str| farm.metric(at, name).expect("a metric");
+    let metric = |farm: &LocalFarm, at: usize, name: &str| farm.metric(at, name).expect("a metric");
     let acknowledged = farm.under_launches(|farm| {
-        let known = figure(farm, away, "stratavore_raft_last_log_index");
+        let known = metric(farm, away, "stratavore_raft_last_log_index");
         farm.kill_node_at(away);
-        // Purged on both: whichever leads when it comes back has no entries for it.
+        // Write until both other nodes have purged the entries that the follower needs, since either may lead on its return.
         let present: Vec<usize> = (0..3).filter(|at| *at != away).collect();
         farm.write_entries(|| {
-            present.iter().all(|at| figure(farm, *at, "stratavore_raft_purged_index") > known + 1.0)
+            present.iter().all(|at| metric(farm, *at, "stratavore_raft_purged_index") > known + 1.0)
         });
         farm.start_node_at(away);
         farm.await_voters(3);
-        let written = figure(farm, leader, "stratavore_raft_last_log_index");
+        let written = metric(farm, leader, "stratavore_raft_last_log_index");
         eventually("the follower to catch up", SOON, || {
             let applied = farm.metric(away, "stratavore_raft_last_applied_index")?;
             if applied >= written { Ok(()) } else { Err(format!("{applied} of {written}")) }
         });
     });
-    assert!(figure(&farm, away, "stratavore_raft_snapshots_installed_total") >= 1.0);
+    assert!(metric(&farm, away, "stratavore_raft_snapshots_installed_total") >= 1.0);
     for at in (0..3).filter(|at| *at != away) {
         assert_eq!(
-            figure(&farm, at, "stratavore_raft_snapshots_installed_total"),
+            metric(&farm, at, "stratavore_raft_snapshots_installed_total"),
             0.0,
             "node {at} was not away"
         );

@@ -21,7 +21,7 @@ fn text_of(terminal: &Terminal) -> String {
     terminal.grid().lines().join("\n")
 }
 
-/// Types, and waits for what that should bring onto the screen.
+/// Types `keys`, and waits until the screen shows `shown`.
 #[track_caller]
 fn press(terminal: &Terminal, keys: &str, shown: &str) {
     terminal.type_bytes(keys.as_bytes());
@@ -77,7 +77,7 @@ fn claudes_question_comes_first_and_is_answered_in_place_in_tmux() {
 }
 
 #[test]
-fn a_question_that_was_answered_elsewhere_takes_no_answer_and_others_see_only_their_part() {
+fn a_question_answered_elsewhere_cannot_be_answered_again_and_users_see_only_what_they_may() {
     let farm = SessionFarm::start(Plan::default(), 2);
     let name = farm.asking_script();
     farm.project("api");
@@ -125,7 +125,7 @@ fn a_question_that_was_answered_elsewhere_takes_no_answer_and_others_see_only_th
 }
 
 #[test]
-fn it_filters_attaches_explains_and_kills_and_texts_of_others_stay_text() {
+fn it_filters_attaches_explains_kills_and_neutralizes_untrusted_escape_sequences() {
     let farm = LocalFarm::start();
     farm.project("web");
     let hostile = "\x1b]0;owned\x07\x1b[2J\u{9b}2J\r\nsecond line";
@@ -137,7 +137,7 @@ fn it_filters_attaches_explains_and_kills_and_texts_of_others_stay_text() {
     let mut top = farm.terminal(&["top"], 24, 200);
     top.shows("2 working  1 queued");
     top.shows("second line'");
-    press(&top, "?", "kill it, after a question");
+    press(&top, "?", "kill it; you are asked to confirm");
     back(&top);
     press(&top, "5", "$0.00 of $50.00");
     press(&top, "4", "> picky");
@@ -175,7 +175,7 @@ fn it_filters_attaches_explains_and_kills_and_texts_of_others_stay_text() {
 }
 
 #[test]
-fn it_goes_through_a_fail_over_says_when_its_data_is_old_and_gives_the_terminal_back() {
+fn it_survives_a_failover_marks_stale_data_and_restores_the_terminal() {
     let mut farm = Plan::default().nodes(3).start();
     farm.project("web");
     farm.running("web", &words("--name early"), &IDLE);
@@ -189,7 +189,7 @@ fn it_goes_through_a_fail_over_says_when_its_data_is_old_and_gives_the_terminal_
     top.shows("terminated");
     farm.kill_node_at((node + 1) % 3);
     top.shows("STALE");
-    assert!(text_of(&top).contains("early"), "what is known stays");
+    assert!(text_of(&top).contains("early"), "the last known data stays on screen");
     press(&top, "e", "explain early");
     back(&top);
     farm.start_node_at(node);

@@ -26,7 +26,7 @@ const DIFFERENT: [&str; 7] = [
     "node_kill::sigterm_ends_node_and_agent",
     "unprivileged::",
 ];
-/// All survival tests, and nothing that mounts.
+/// The modules that a long test run repeats. None of them mounts anything.
 const MODULES: [&str; 7] = [
     "survive_agent_kill::",
     "kill_tree::",
@@ -44,7 +44,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// A copy of all programs that everybody may execute; hard links where possible, they are large.
+/// Copies all programs, including this test program, to `to` and makes them executable for every user.
 fn copy_for_everybody(to: &Path) {
     let binaries = Binaries::locate();
     let tests = std::env::current_exe().expect("the path of this test program");
@@ -105,7 +105,7 @@ fn doctor_names_what_this_host_cannot_do() {
 }
 
 #[test]
-fn a_start_names_a_full_process_table_and_goes_on_when_there_is_room() {
+fn a_starting_runner_reports_the_process_limit_and_starts_once_it_is_raised() {
     if is_root() {
         return eprintln!("root has no such limit: this runs again as {USER}");
     }

@@ -18,7 +18,7 @@ const MUCH_OF_A_PIPE: u64 = 32 * 1024;
 const READERS: usize = 12;
 const TYPISTS: usize = 6;
 
-/// Renewals that are seen to pass.
+/// The number of lease renewals that the test waits for.
 const RENEWALS: usize = 5;
 
 /// Processes that are killed with the test.
@@ -33,7 +33,7 @@ impl Drop for Stuck {
     }
 }
 
-/// A client of each node in turn: one that is not connected to the host's gateway reads through both nodes.
+/// Builds a CLI command for a node chosen round-robin by `number`. A node that is not the host's gateway relays through it.
 fn client(farm: &LocalFarm, number: usize, arguments: &[&str]) -> Command {
     let endpoint = farm.nodes[number % farm.nodes.len()].endpoint();
     let mut command = farm.cli_command_as(&farm.admin_context(), &["--cluster", &endpoint]);
@@ -69,13 +69,13 @@ fn is_renewed(farm: &LocalFarm) {
 
 #[test]
 fn a_client_that_stops_reading_delays_no_other_client() {
-    // The lease of an only host has no end.
+    // Two hosts, because the lease of a cluster's only host is unbounded.
     let farm = Plan::default().nodes(3).agents(2).start();
     farm.project("demo");
     let here = ["--host", "host-0"];
     let loud = farm.running("demo", &here, &["sh", "-c", "seq 2000000; exec sleep 100000"]);
     let quiet = farm.running("demo", &here, &["sh", "-c", "echo here I am; exec sleep 100000"]);
-    let (gateway, elected) = (text(&host(&farm), "gateway"), term(&farm));
+    let (gateway, first_term) = (text(&host(&farm), "gateway"), term(&farm));
 
     // `logs R | less`, left open.
     let mut stuck = Stuck(Vec::new());
@@ -101,13 +101,13 @@ fn a_client_that_stops_reading_delays_no_other_client() {
         }
     }
     // On a machine that is paused for seconds there is an election, after which hosts move too.
-    let kept = text(&host(&farm), "gateway") == gateway || term(&farm) > elected;
-    assert!(kept, "the agent took its connection for dead");
+    let kept = text(&host(&farm), "gateway") == gateway || term(&farm) > first_term;
+    assert!(kept, "the agent treated its connection as dead and changed gateway");
 }
 
 /// Starts a program whose stderr is never read, and makes it log more than a pipe holds.
 fn with_unread_log(mut command: Command) -> Child {
-    // Everything that libraries have to say, too.
+    // Include the libraries' trace output.
     command.env("STRATAVORE_LOG__LEVEL", "trace,openraft=trace").stdin(Stdio::null()).stdout(Stdio::null());
     command.stderr(Stdio::piped()).spawn().expect("start a program")
 }

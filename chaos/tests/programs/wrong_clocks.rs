@@ -29,7 +29,7 @@ fn connect_through(farm: &LocalFarm, host: &str, node: usize) {
 }
 
 #[test]
-fn p4_a_host_behind_a_follower_days_ahead_moves_no_time_and_stops_nobody() {
+fn p4_a_gateway_whose_clock_is_days_ahead_does_not_shift_cluster_time_or_block_requests() {
     let mut farm = Plan::default().nodes(3).agents(1).start();
     farm.project("demo");
     let wrong = farm.follower();
@@ -49,7 +49,7 @@ fn p4_a_host_behind_a_follower_days_ahead_moves_no_time_and_stops_nobody() {
 }
 
 #[test]
-fn p4_a_cluster_days_ahead_takes_first_attempts_and_its_time_is_lowered() {
+fn p4_a_cluster_days_ahead_accepts_new_requests_and_its_clock_can_be_reset() {
     let mut farm = LocalFarm::empty();
     farm.init_node();
     farm.nodes[0].clock_ahead_s = DAYS_3_S;
@@ -66,12 +66,12 @@ fn p4_a_cluster_days_ahead_takes_first_attempts_and_its_time_is_lowered() {
     farm.cli(&["cluster", "clock", "reset"]).ok();
     let moved = events_ahead_ms(&farm);
     assert!(moved.abs() < 60_000, "the cluster's time is {moved} ms ahead");
-    let cured = farm.cli(&["new", "cured", "--path", "/tmp"]).ok();
-    assert!(!cured.stderr.contains(NOTE), "{cured}");
+    let after_reset = farm.cli(&["new", "cured", "--path", "/tmp"]).ok();
+    assert!(!after_reset.stderr.contains(NOTE), "{after_reset}");
 }
 
 #[test]
-fn p4_a_persons_machine_days_off_learns_the_time_and_goes_on() {
+fn p4_a_client_whose_clock_is_days_off_retries_with_the_clusters_time() {
     let farm = LocalFarm::start();
     for (name, ahead) in [("ahead", DAYS_3_S), ("behind", -DAYS_3_S)] {
         let mut new = farm.cli_command(&["new", name, "--path", "/tmp"]);

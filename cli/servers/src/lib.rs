@@ -1,6 +1,6 @@
-//! Builds the commands that run a private Postgres or RabbitMQ from the installed packages. Each server listens on loopback and
-//! has its own directory, so it does not interfere with the system's services. The caller starts and stops the processes:
-//! `stratavore up` leaves them running, and tests kill them.
+//! Builds the commands that run a separate Postgres or RabbitMQ server for Stratavore, using the programs that are installed on
+//! this machine. Each server listens on loopback and has its own directory, so it does not interfere with the system's services.
+//! The caller starts and stops the processes: `stratavore up` leaves them running, and tests kill them.
 
 mod postgres;
 mod rabbitmq;
@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 pub use postgres::Postgres;
 pub use rabbitmq::{ErlangNode, Rabbitmq};
 
-/// The error for a program or user that is missing because its package is not installed.
+/// The error for a program or Unix user that is missing because its package is not installed.
 #[derive(Debug, thiserror::Error)]
 #[error("{what} is missing")]
-pub struct Missing {
+pub struct NotInstalled {
+    /// What is missing, such as "the program initdb".
     what: String,
+    /// An explanation for the user, such as where the program was searched for.
     pub cause: String,
     /// The name of the Debian package to install.
     pub package: &'static str,
@@ -26,15 +28,16 @@ fn newest_program_dir(
     subdir: &str,
     program: &str,
     package: &'static str,
-) -> Result<PathBuf, Missing> {
+) -> Result<PathBuf, NotInstalled> {
     let versions = std::fs::read_dir(base).into_iter().flatten().flatten();
-    let found = versions.map(|entry| entry.path().join(subdir)).filter(|path| path.join(program).exists());
+    let candidates =
+        versions.map(|entry| entry.path().join(subdir)).filter(|path| path.join(program).exists());
     let version_numbers = |path: &PathBuf| -> Vec<u64> {
         path.to_string_lossy().split(|c: char| !c.is_ascii_digit()).filter_map(|n| n.parse().ok()).collect()
     };
-    found.max_by_key(version_numbers).ok_or_else(|| Missing {
+    candidates.max_by_key(version_numbers).ok_or_else(|| NotInstalled {
         what: format!("the program {program}"),
-        cause: format!("it was looked for below {}", base.display()),
+        cause: format!("it was not found under {}", base.display()),
         package,
     })
 }
@@ -44,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_version_with_a_server_is_taken() {
+    fn the_newest_version_that_has_the_program_is_chosen() {
         let base = tempfile::tempdir().unwrap();
         let find = || newest_program_dir(base.path(), "bin", "initdb", "postgresql");
         assert_eq!(find().unwrap_err().to_string(), "the program initdb is missing");

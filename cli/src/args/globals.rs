@@ -1,4 +1,5 @@
-//! The flags that every command accepts, before or after the command's name. A context is a saved login to a cluster.
+//! The flags that every command accepts, before or after the command's name. A context is a saved set of node addresses and
+//! certificates for one cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use clap::{ArgMatches, Args, ValueEnum};
 
 use super::value;
 
-/// The two forms in which a command can print its result. [`crate::view::format`] derives the other formats from these two.
+/// The two forms in which a command can produce its result. [`crate::view::format`] derives every other [`Format`] from one of
+/// them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
     Table,
@@ -28,22 +30,22 @@ pub(crate) enum Format {
     Csv,
 }
 
-/// The global flags as they were typed. [`crate::context`] resolves them to a cluster.
+/// The global flags as they were typed. [`crate::context`] uses them to choose the cluster to connect to.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Globals {
-    /// Talk to these nodes; certificates still come from the context.
-    #[arg(long, global = true, env = value::env_unless_empty("STRATAVORE_CLUSTER"), value_name = "HOST:PORT", value_delimiter = ',')]
+    /// Connect to these nodes instead of the context's nodes, but with its certificates.
+    #[arg(long, global = true, env = value::env_name_unless_empty("STRATAVORE_CLUSTER"), value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(hide_env_values = true)]
     pub(crate) cluster: Vec<String>,
-    /// A context by name, or a context file (when it holds a `/` or ends in .yaml or .yml).
-    #[arg(long, global = true, env = value::env_unless_empty("STRATAVORE_CONTEXT"), value_name = "NAME|FILE", hide_env_values = true)]
+    /// A context's name, or the path of a context file (contains `/`, or ends in .yaml or .yml).
+    #[arg(long, global = true, env = value::env_name_unless_empty("STRATAVORE_CONTEXT"), value_name = "NAME|FILE", hide_env_values = true)]
     pub(crate) context: Option<String>,
     /// Output format; `wide` is a table with every column uncut, `name` prints only the names.
-    #[arg(short = 'o', long, global = true, env = value::env_unless_empty("STRATAVORE_OUTPUT"), value_enum, ignore_case = true, hide_env_values = true)]
+    #[arg(short = 'o', long, global = true, env = value::env_name_unless_empty("STRATAVORE_OUTPUT"), value_enum, ignore_case = true, hide_env_values = true)]
     pub(crate) output: Option<Format>,
     /// Give up after this long, with exit code 8.
-    #[arg(long, global = true, value_name = "DURATION", value_parser = value::duration)]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = value::parse_duration)]
     pub(crate) timeout: Option<Duration>,
     /// Read contexts from this file instead of ~/.config/stratavore/contexts.yaml.
     #[arg(long, global = true, value_name = "FILE")]
@@ -51,18 +53,20 @@ pub(crate) struct Globals {
     /// Log each attempt on stderr (request id, endpoints, retries).
     #[arg(long, global = true)]
     pub(crate) debug: bool,
-    /// Never ask, not even on a terminal.
+    /// Never prompt for input, not even on a terminal.
     #[arg(long, global = true, env = "STRATAVORE_NO_INPUT", value_parser = FalseyValueParser::new())]
     #[arg(hide_env_values = true)]
     pub(crate) no_input: bool,
-    /// Launch or resume beyond quotas and budgets. For operators; the reason is audited.
+    /// Ignore quotas and budgets when launching or resuming (operators only; REASON is audited).
     #[arg(long, global = true, value_name = "REASON", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "")]
+    // The flag `--god[=REASON]`. The field holds the reason, which is empty if the flag was given without one. Launching and
+    // resuming refuse an empty reason; see `cmd::launch::god_reason`.
     pub(crate) god: Option<String>,
 }
 
 impl Globals {
-    /// Whether the command prints a table (the default) or JSON.
+    /// Returns the form that the command must produce so that the format chosen with `-o` can be derived from it.
     pub(crate) fn output(&self) -> Output {
         match self.output {
             None | Some(Format::Table | Format::Wide) => Output::Table,
@@ -80,16 +84,16 @@ impl Globals {
         Self { context: Some(name.to_owned()), cluster: Vec::new(), ..self.clone() }
     }
 
-    /// Merges the flags of `stratavore [FLAGS] PROJECT [FLAGS]`. `self` holds those before the project name, and `later` those after it.
-    /// `later_matches` tells which values of `later` were typed. A typed value overrides one from the environment, and the later of two
-    /// typed values wins.
+    /// Merges the two groups of flags in the command line `stratavore [FLAGS] PROJECT [FLAGS]`. `self` holds the flags before the
+    /// project name, and `later` the flags after it. `later_matches` tells which values of `later` came from the command line.
+    /// Those values replace the ones in `self`. A value that `later` only took from an environment variable does not.
     #[must_use]
     pub(crate) fn merged(self, later: Self, later_matches: &ArgMatches) -> Self {
-        let typed_later = |id: &str| later_matches.value_source(id) == Some(ValueSource::CommandLine);
+        let is_given_later = |id: &str| later_matches.value_source(id) == Some(ValueSource::CommandLine);
         Self {
-            cluster: if typed_later("cluster") { later.cluster } else { self.cluster },
-            context: if typed_later("context") { later.context } else { self.context },
-            output: if typed_later("output") { later.output } else { self.output },
+            cluster: if is_given_later("cluster") { later.cluster } else { self.cluster },
+            context: if is_given_later("context") { later.context } else { self.context },
+            output: if is_given_later("output") { later.output } else { self.output },
             timeout: later.timeout.or(self.timeout),
             config: later.config.or(self.config),
             debug: self.debug || later.debug,

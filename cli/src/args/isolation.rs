@@ -1,9 +1,11 @@
-//! The `--isolation` option, which chooses the Unix user that a runner runs as, and its conversions for requests and for output.
+//! The `--isolation` option, which chooses the Unix user under which a launched command runs. This module also converts the
+//! option for requests and for output.
 
 use clap::ValueEnum;
 use stratavore_proto::v1;
 
-/// `Process` runs a runner as the agent's user. `User` runs it under a separate account of the person who launched it.
+/// With `Process`, the command runs as the same Unix user as the host agent (the daemon that starts it). With `User`, it runs as
+/// a separate Unix user that is reserved for the person who launched it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Isolation {
     Process,
@@ -11,8 +13,8 @@ pub(crate) enum Isolation {
 }
 
 /// Converts the option to the value of the protobuf enum.
-pub(crate) fn to_proto(typed: Option<Isolation>) -> i32 {
-    match typed {
+pub(crate) fn to_proto(isolation: Option<Isolation>) -> i32 {
+    match isolation {
         None => v1::Isolation::Unspecified,
         Some(Isolation::Process) => v1::Isolation::Process,
         Some(Isolation::User) => v1::Isolation::User,
@@ -20,7 +22,8 @@ pub(crate) fn to_proto(typed: Option<Isolation>) -> i32 {
     .into()
 }
 
-/// Returns the text for JSON output, or `None` for the default, which the output omits.
+/// Returns the name of the isolation mode for JSON output. Returns `None` for the default mode, `Process`, which the output
+/// omits.
 pub(crate) fn non_default_name(isolation: v1::Isolation) -> Option<&'static str> {
     (isolation == v1::Isolation::User).then_some("user")
 }

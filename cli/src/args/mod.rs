@@ -1,4 +1,4 @@
-//! Arguments that several commands share. The grammar of each command is in its file in `cmd`.
+//! Arguments that several commands share. A command's own arguments are defined in its file in the `cmd` module.
 
 mod globals;
 pub(crate) mod isolation;

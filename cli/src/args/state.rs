@@ -1,9 +1,10 @@
-//! The runner state as a command-line value, for options such as `runners --state` and `wait --for`.
+//! The state of a runner (a command that the cluster runs) as a command-line value, for options such as `stratavore runners
+//! --state` and `stratavore wait --for`.
 
 use clap::ValueEnum;
 use stratavore_proto::v1;
 
-/// Runner states as typed and printed.
+/// A runner's state, under the name that users type and see.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum State {
     Pending,
@@ -31,8 +32,9 @@ impl State {
         }
     }
 
-    /// Whether a runner in this state has ended. A lost runner has not, because it may still be running.
-    pub(crate) fn is_ended(self) -> bool {
+    /// Whether a runner in this state has ended. A lost runner has not: its host no longer reports it, but it might still be
+    /// running.
+    pub(crate) fn has_ended(self) -> bool {
         matches!(self, Self::Terminated | Self::Failed)
     }
 }

@@ -14,15 +14,16 @@ pub(super) fn request_id_at(unix_ms: u64) -> Uuid {
     Uuid::new_v7(Timestamp::from_unix(NoContext, since_1970.as_secs(), since_1970.subsec_nanos()))
 }
 
-/// Warns that this machine's clock differs from the cluster's. Only the user can know which of them is right.
+/// Warns that this machine's clock differs from the cluster's. The warning covers both cases, because only the user can know
+/// which clock is right.
 pub(super) fn warn_of_skew(cluster_ms: u64) {
     let local_ms = jiff::Timestamp::now().as_millisecond();
     let ahead_ms = local_ms.saturating_sub(i64::try_from(cluster_ms).unwrap_or(i64::MAX));
     let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
-    let difference = view::time::span(ahead_ms.saturating_abs());
+    let difference = view::time::format_duration(ahead_ms.saturating_abs());
     view::print_message(&format!(
-        "note: this machine's clock is {difference} {direction} the cluster's time: set it, or if it is right, run `stratavore cluster \
-         clock reset`"
+        "note: this machine's clock is {difference} {direction} the cluster's time. Correct this machine's clock or, if \
+         the cluster's time is wrong, run `stratavore cluster clock reset`"
     ));
 }
 
@@ -31,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_has_the_time_that_was_asked_for() {
+    fn a_request_id_contains_the_given_time() {
         let id = request_id_at(1_700_000_000_123);
         assert_eq!((id.get_version_num(), id.as_u128() >> 80), (7, 1_700_000_000_123));
         assert_ne!(id, request_id_at(1_700_000_000_123));

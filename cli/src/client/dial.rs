@@ -1,7 +1,7 @@
 //! Opens a TLS connection to whichever node of the cluster answers first.
 //!
-//! The endpoints (node addresses) are tried in order. The next attempt starts as soon as no earlier one is still pending, or else
-//! after [`STAGGER`], so one dead node costs almost no time.
+//! The endpoints (node addresses) are tried in order. If an attempt is still pending after [`STAGGER`], the next one starts in
+//! parallel. If all attempts so far have failed, the next one starts at once. A dead node therefore costs almost no time.
 
 use std::fmt;
 use std::io;
@@ -18,15 +18,16 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Delay after which the next endpoint is tried in parallel with this one.
+/// How long to wait for pending attempts before also trying the next endpoint.
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// The limit for the TCP and TLS handshakes together. Even a round trip around the world takes only a third of a second.
+/// The time limit for the TCP and TLS handshakes together. This is ample, because they need only a few round trips, and even a
+/// round trip around the world takes just a third of a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The size of the socket's read buffer. Without a buffer, rustls reads 4 KiB at a time, which is four system calls for each TLS
 /// record.
-const READ_BYTES: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 /// A connection to an authenticated node.
 pub(crate) type Connection = TlsStream<BufReader<TcpStream>>;
@@ -52,8 +53,8 @@ pub(crate) struct DialError {
 
 impl fmt::Display for DialError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (endpoint, error)) in self.attempts.iter().enumerate() {
-            if at > 0 {
+        for (index, (endpoint, error)) in self.attempts.iter().enumerate() {
+            if index > 0 {
                 f.write_str("; ")?;
             }
             write!(f, "{endpoint}: {}", describe_error(error))?;
@@ -70,7 +71,7 @@ impl Dialer {
         Self { endpoints, tls }
     }
 
-    /// Returns a copy that asks for another ALPN protocol.
+    /// Returns a copy that requests `protocol` in the TLS handshake (ALPN).
     pub(crate) fn with_protocol(&self, protocol: &[u8]) -> Self {
         let mut tls = rustls::ClientConfig::clone(&self.tls);
         tls.alpn_protocols = vec![protocol.to_vec()];
@@ -82,30 +83,31 @@ impl Dialer {
         &self.endpoints
     }
 
-    /// Returns the first connection that is established. It starts with the endpoint at index `first`, and wraps around.
+    /// Returns the first connection that is established. The attempts start with the endpoint at `first_index`, and wrap around
+    /// at the end of the list.
     ///
     /// # Errors
     /// Fails when every endpoint failed.
-    pub(crate) async fn dial(&self, first: usize) -> Result<Connection, DialError> {
+    pub(crate) async fn dial(&self, first_index: usize) -> Result<Connection, DialError> {
         let count = self.endpoints.len();
-        let mut untried = (0..count).map(|at| &self.endpoints[(first + at) % count]);
-        let mut running = FuturesUnordered::new();
+        let mut untried = (0..count).map(|offset| &self.endpoints[(first_index + offset) % count]);
+        let mut pending = FuturesUnordered::new();
         let mut failed = Vec::new();
         loop {
-            if running.is_empty() {
+            if pending.is_empty() {
                 match untried.next() {
-                    Some(endpoint) => running.push(self.connect(endpoint)),
+                    Some(endpoint) => pending.push(self.connect(endpoint)),
                     None => return Err(DialError { attempts: failed }),
                 }
             }
             let has_untried = untried.len() > 0;
             tokio::select! {
-                Some((endpoint, result)) = running.next() => match result {
+                Some((endpoint, result)) = pending.next() => match result {
                     Ok(stream) => return Ok(stream),
                     Err(error) => failed.push((endpoint, error)),
                 },
                 () = sleep(STAGGER), if has_untried => {
-                    running.extend(untried.next().map(|endpoint| self.connect(endpoint)));
+                    pending.extend(untried.next().map(|endpoint| self.connect(endpoint)));
                 }
             }
         }
@@ -120,21 +122,21 @@ impl Dialer {
     }
 
     async fn handshake(&self, endpoint: &str) -> io::Result<Connection> {
-        // A literal address needs no resolver (and no thread for one).
+        // A numeric IP address needs no DNS lookup, which saves starting a thread.
         let stream = match endpoint.parse::<SocketAddr>() {
             Ok(address) => TcpStream::connect(address).await?,
             Err(_) => TcpStream::connect(resolve(endpoint).await?.as_slice()).await?,
         };
         stream.set_nodelay(true)?;
-        let stream = BufReader::with_capacity(READ_BYTES, stream);
-        // A node's certificate names its identity in the cluster, not a host name. The verifier checks that identity, so the
-        // server name is a constant.
+        let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
+        // A node's certificate contains the node's identity in the cluster instead of a host name. The certificate verifier
+        // checks that identity and ignores the TLS server name, so a constant name is passed.
         TlsConnector::from(Arc::clone(&self.tls)).connect(tls::server_name(), stream).await
     }
 }
 
-/// Resolves a host name on a new thread, or on this one if no thread can be created. Tokio's resolver would panic when the
-/// process table is full, and that is when the user needs `stratavore kill` most.
+/// Resolves a host name on a new thread, or on the calling thread if no thread can be created. Tokio's resolver is avoided
+/// because it panics when the system's process table is full, which is just when the user needs `stratavore kill` to work.
 async fn resolve(endpoint: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
     use std::net::ToSocketAddrs;
     let (name, (sender, receiver)) = (endpoint.to_owned(), tokio::sync::oneshot::channel());
@@ -142,7 +144,7 @@ async fn resolve(endpoint: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
     receiver.await.unwrap_or_else(|_| endpoint.to_socket_addrs())
 }
 
-/// Describes an I/O error in plain words, without "os error" codes or library names.
+/// Describes an I/O error. Two common errors get plain wording in place of the technical text from the OS or the TLS library.
 fn describe_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "nothing listens there".to_owned(),
@@ -156,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_endpoint_is_named_with_its_reason() {
+    fn the_message_lists_every_endpoint_with_its_error() {
         let error = DialError {
             attempts: vec![
                 ("a:1".to_owned(), io::Error::from(io::ErrorKind::ConnectionRefused)),

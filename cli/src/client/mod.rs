@@ -3,13 +3,13 @@
 
 mod clock;
 mod dial;
+mod recording_stream;
 mod retry;
 mod route;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
-mod watched;
 
 use std::cell::{Cell, RefCell};
 use std::error::Error as _;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
-use stratavore_certs::tls::{self, Refusal};
+use stratavore_certs::tls::{self, Refusal as TlsRefusal};
 use stratavore_proto::v1::audit_service_client::AuditServiceClient;
 use stratavore_proto::v1::budget_service_client::BudgetServiceClient;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -39,10 +39,10 @@ use tonic::{Response, Status, Streaming};
 use uuid::Uuid;
 
 pub(crate) use dial::{DialError, Dialer};
+use recording_stream::{CloseReason, RecordingStream};
 pub(crate) use retry::READ_TIMEOUT;
-use retry::{Attempt, Call, Decision, Retry};
+use retry::{Call, Decision, FailedAttempt, Retry};
 pub(crate) use route::{Route, runner_access};
-use watched::{CloseReason, RecordingStream};
 
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
@@ -50,37 +50,39 @@ use crate::view;
 /// The largest response that is accepted. The status of a cluster with 20,000 hosts is under 10 MiB.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The HTTP/2 flow-control window of a stream. It is large enough for a fast local terminal, and it limits how much data can
-/// queue up for a client that has stopped reading.
+/// The HTTP/2 flow-control window of a stream. It is large enough not to slow down terminal output. It also limits how much data
+/// can queue up for a client that has stopped reading.
 const WINDOW_BYTES: u32 = 1024 * 1024;
 
-/// The largest HTTP/2 frame. A full message of terminal output fits into one frame of this size; with the default it would take
-/// five.
+/// The largest HTTP/2 frame. A full message of terminal output fits into one frame of this size; with the default size it would
+/// take five frames.
 const FRAME_BYTES: u32 = 128 * 1024;
 
-/// How long an unresponsive node is waited for when there are other nodes to try.
+/// How long to wait for an unresponsive node when there are other nodes to try.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The connection is dropped when a node stays unresponsive for this interval plus [`KEEP_ALIVE_TIMEOUT`].
+/// The interval between HTTP/2 pings.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The connection is dropped if a ping is not answered within this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a call failed after all its attempts.
 enum CallError {
     Failed(Failure),
     /// The node refused the request because the time in its request id (a UUIDv7) is too far from the cluster's. No earlier
-    /// attempt can have taken effect.
+    /// attempt can have taken effect, so it is safe to repeat the call with a new id.
     ClockSkew {
         /// The cluster's time, in Unix milliseconds.
         cluster_ms: u64,
-        refusal: Failure,
+        /// What to report if the call is not repeated.
+        failure: Failure,
     },
 }
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         match error {
-            CallError::Failed(failure) | CallError::ClockSkew { refusal: failure, .. } => failure,
+            CallError::Failed(failure) | CallError::ClockSkew { failure, .. } => failure,
         }
     }
 }
@@ -88,7 +90,8 @@ impl From<CallError> for Failure {
 /// A connection to the cluster, through any of its nodes.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Where calls go: directly to the nodes, or through this host's agent.
+    /// Where calls go. They normally go directly to the nodes. Inside a command that the cluster runs (a *runner*), they can go
+    /// through the host agent, which is the Stratavore daemon on this machine.
     route: Route,
     /// The current connection, if there is one.
     channel: RefCell<Option<Channel>>,
@@ -100,7 +103,7 @@ pub(crate) struct Client {
     timeout: Option<Duration>,
     /// Whether each attempt is logged on stderr.
     debug: bool,
-    /// The next step that the error suggests when no node replies.
+    /// The advice that is shown to the user when no node replies.
     unreachable_advice: &'static str,
     /// The CA certificate that the most recently connected node presented.
     current_ca: RefCell<Option<CertificateDer<'static>>>,
@@ -121,14 +124,14 @@ impl Client {
         }
     }
 
-    /// Returns the cluster's current CA certificate, or `None` if no connection has been made yet.
+    /// Returns the CA certificate that the most recently connected node presented, or `None` if there is none yet.
     pub(crate) fn current_ca(&self) -> Option<CertificateDer<'static>> {
         self.current_ca.borrow().clone()
     }
 
-    /// Sets the next step that the error suggests when no node replies.
-    pub(crate) fn with_unreachable_advice(self, next: &'static str) -> Self {
-        Self { unreachable_advice: next, ..self }
+    /// Sets the advice that is shown to the user when no node replies.
+    pub(crate) fn with_unreachable_advice(self, advice: &'static str) -> Self {
+        Self { unreachable_advice: advice, ..self }
     }
 
     /// Makes a read-only call, and retries it while the nodes are temporarily unavailable. `operation` completes the error
@@ -141,10 +144,10 @@ impl Client {
         operation: &str,
         call: impl AsyncFn(Channel) -> Reply<T>,
     ) -> Result<T> {
-        self.run(Retry::new(Call::Read, operation, self.timeout), call).await
+        self.call_and_convert_error(Retry::new(Call::Read, operation, self.timeout), call).await
     }
 
-    /// Like [`Self::read`], but gives up after `limit` at the latest.
+    /// Like [`Self::read`], but gives up after `limit`, or after the user's `--timeout` if that is shorter.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::read`].
@@ -155,12 +158,14 @@ impl Client {
         call: impl AsyncFn(Channel) -> Reply<T>,
     ) -> Result<T> {
         let limit = self.timeout.map_or(limit, |timeout| timeout.min(limit));
-        self.run(Retry::new(Call::Read, operation, Some(limit)), call).await
+        self.call_and_convert_error(Retry::new(Call::Read, operation, Some(limit)), call).await
     }
 
     /// Makes a call that changes the cluster's state. Every attempt passes the same request id to `call`, so the change takes
-    /// effect only once. If the cluster refuses a generated id because this machine's clock is wrong, the call is repeated with
-    /// an id that contains the cluster's time. An id that the caller supplied is never replaced.
+    /// effect only once.
+    ///
+    /// If `request_id` is `None`, an id is generated that contains this machine's time. If the cluster refuses that time, the
+    /// call is repeated with an id that contains the cluster's time. An id that the caller supplied is never replaced.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::read`].
@@ -187,24 +192,24 @@ impl Client {
         call: &impl AsyncFn(Channel, String) -> Reply<T>,
     ) -> std::result::Result<T, CallError> {
         let request_id = request_id.to_string();
-        self.debug(&format!("request id {request_id}"));
+        self.log_debug(&format!("request id {request_id}"));
         let retry = Retry::new(Call::Mutation { request_id: request_id.clone() }, operation, self.timeout);
         self.call_with_retries(retry, async |channel| call(channel, request_id.clone()).await).await
     }
 
-    /// Opens a response stream. Set `resumed` when reopening a lost stream; the attempts then go on for longer. The caller
+    /// Opens a response stream. Set `resumed` when reopening a lost stream; the client then keeps retrying for longer. The caller
     /// handles errors that occur after the stream is open.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::read`].
-    pub(crate) async fn open<T>(
+    pub(crate) async fn open_stream<T>(
         &self,
         operation: &str,
         resumed: bool,
         call: impl AsyncFn(Channel) -> Reply<Streaming<T>>,
     ) -> Result<Streaming<T>> {
         let call_kind = if resumed { Call::Resume } else { Call::Read };
-        self.run(Retry::new(call_kind, operation, self.timeout), call).await
+        self.call_and_convert_error(Retry::new(call_kind, operation, self.timeout), call).await
     }
 
     /// Makes a single attempt, and connects first if necessary.
@@ -222,15 +227,15 @@ impl Client {
         }
     }
 
-    /// Returns the index of the endpoint that is tried first, so that a caller can open a connection of its own to the same node.
+    /// Returns the index of the endpoint that is tried first, so that a caller can open a separate connection to that node.
     pub(crate) fn first_endpoint(&self) -> usize {
         self.first_endpoint.get()
     }
 
     /// Classifies the error status of a call or stream. Drops the connection if it is broken, or if another node should be tried.
     pub(crate) fn classify_error(&self, status: Status) -> AttemptError {
-        if is_reply(&status) {
-            // Another node may be able to serve when this one cannot.
+        if is_from_node(&status) {
+            // This node is unavailable, but another node might not be.
             if self.route.has_other_endpoints() && status.code() == tonic::Code::Unavailable {
                 self.disconnect();
             }
@@ -250,7 +255,11 @@ impl Client {
         }
     }
 
-    async fn run<T>(&self, retry: Retry, call: impl AsyncFn(Channel) -> Reply<T>) -> Result<T> {
+    async fn call_and_convert_error<T>(
+        &self,
+        retry: Retry,
+        call: impl AsyncFn(Channel) -> Reply<T>,
+    ) -> Result<T> {
         Ok(self.call_with_retries(retry, call).await?)
     }
 
@@ -262,33 +271,33 @@ impl Client {
         retry = retry.with_unreachable_advice(self.unreachable_advice);
         let began = Instant::now();
         loop {
-            let left = retry.timeout().saturating_sub(began.elapsed());
-            let attempt =
-                match tokio::time::timeout(self.attempt_timeout(left), self.attempt_once(&call)).await {
-                    Ok(Ok(answer)) => return Ok(answer),
+            let time_left = retry.timeout().saturating_sub(began.elapsed());
+            let failed_attempt =
+                match tokio::time::timeout(self.attempt_timeout(time_left), self.attempt_once(&call)).await {
+                    Ok(Ok(reply)) => return Ok(reply),
                     Ok(Err(AttemptError::Fatal(failure))) => return Err(CallError::Failed(failure)),
-                    Ok(Err(AttemptError::Refused(status))) => Attempt::Refused(status),
-                    Ok(Err(AttemptError::Broken(why))) => Attempt::Broken(why),
-                    Ok(Err(AttemptError::Unreached(why))) => Attempt::Unreached(why),
+                    Ok(Err(AttemptError::Refused(status))) => FailedAttempt::Refused(status),
+                    Ok(Err(AttemptError::Broken(cause))) => FailedAttempt::Broken(cause),
+                    Ok(Err(AttemptError::Unreached(cause))) => FailedAttempt::Unreached(cause),
                     Err(_) => {
                         self.disconnect();
-                        Attempt::TimedOut
+                        FailedAttempt::TimedOut
                     }
                 };
-            self.debug(&format!("{attempt:?}"));
-            match retry.after(attempt, began.elapsed()) {
+            self.log_debug(&format!("{failed_attempt:?}"));
+            match retry.decide_after(failed_attempt, began.elapsed()) {
                 Decision::Fail(failure) => return Err(CallError::Failed(failure)),
                 Decision::RetryWithNewId { cluster_ms, refusal } => {
-                    return Err(CallError::ClockSkew { cluster_ms, refusal });
+                    return Err(CallError::ClockSkew { cluster_ms, failure: refusal });
                 }
                 Decision::RetryAfter(pause) => tokio::time::sleep(pause).await,
             }
         }
     }
 
-    /// The time limit of one attempt, when `left` remains for the whole call.
-    fn attempt_timeout(&self, left: Duration) -> Duration {
-        if self.route.has_other_endpoints() { left.min(ATTEMPT_TIMEOUT) } else { left }
+    /// The time limit of one attempt, when `time_left` remains for the whole call.
+    fn attempt_timeout(&self, time_left: Duration) -> Duration {
+        if self.route.has_other_endpoints() { time_left.min(ATTEMPT_TIMEOUT) } else { time_left }
     }
 
     /// Returns the current connection, and connects first if there is none.
@@ -298,8 +307,8 @@ impl Client {
         }
         let dialer = match &self.route {
             Route::Nodes(dialer) => dialer,
-            Route::Agent(access) => {
-                let stream = route::to_agent(access).await;
+            Route::HostAgent(access) => {
+                let stream = route::connect_to_host_agent(access).await;
                 let stream =
                     stream.map_err(|error| AttemptError::Unreached(format!("this host's agent: {error}")))?;
                 return Box::pin(self.start_http2(stream)).await;
@@ -307,9 +316,10 @@ impl Client {
         };
         let began = Instant::now();
         let stream = dialer.dial(self.first_endpoint.get()).await.map_err(classify_dial_error)?;
-        self.debug(&format!("connected in {:?}", began.elapsed()));
+        self.log_debug(&format!("connected in {:?}", began.elapsed()));
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        self.current_ca.replace(tls::present_ca(chain).map(|ca| ca.clone().into_owned()));
+        self.current_ca.replace(tls::ca_of_chain(chain).map(|ca| ca.clone().into_owned()));
+        // If the node rejects the connection later, `RecordingStream` stores the reason in this shared cell.
         let close_reason = CloseReason::default();
         self.close_reason.replace(close_reason.clone());
         Box::pin(self.start_http2(RecordingStream::new(stream, close_reason))).await
@@ -339,7 +349,7 @@ impl Client {
         Ok(channel)
     }
 
-    fn debug(&self, text: &str) {
+    fn log_debug(&self, text: &str) {
         if self.debug {
             view::print_message(&format!("debug: {}", crate::filter::one_line(text)));
         }
@@ -363,36 +373,40 @@ pub(crate) enum AttemptError {
 }
 
 fn classify_dial_error(error: DialError) -> AttemptError {
-    let refused = error.attempts.iter().find_map(|(endpoint, error)| {
-        Refusal::find(error).filter(is_permanent).map(|refusal| untrusted_node_failure(endpoint, &refusal))
+    let permanent_failure = error.attempts.iter().find_map(|(endpoint, error)| {
+        TlsRefusal::find(error).filter(is_permanent).map(|refusal| untrusted_node_failure(endpoint, &refusal))
     });
-    match refused {
+    match permanent_failure {
         Some(failure) => AttemptError::Fatal(failure),
         None => AttemptError::Unreached(error.to_string()),
     }
 }
 
-/// Whether a TLS refusal is permanent. A node that does not know our key may only be behind the other nodes, and an unclassified
-/// error may be temporary, so those two are retried.
-fn is_permanent(refusal: &Refusal) -> bool {
-    !matches!(refusal, Refusal::UnknownKey | Refusal::Other(_))
+/// Whether a TLS refusal is permanent. Two kinds are retried instead. A node that does not know our key might just not have
+/// replicated it yet, and an unclassified error might be temporary.
+fn is_permanent(refusal: &TlsRefusal) -> bool {
+    !matches!(refusal, TlsRefusal::UnknownKey | TlsRefusal::Other(_))
 }
 
-fn untrusted_node_failure(endpoint: &str, refusal: &Refusal) -> Failure {
+fn untrusted_node_failure(endpoint: &str, refusal: &TlsRefusal) -> Failure {
     Failure::new(Exit::Permission, format!("cannot talk to the cluster at {endpoint}"))
         .cause(refusal.to_string())
-        .next("stratavore context list; or ask for a token (stratavore token create --role user) and stratavore login")
+        .next(
+            "check your saved logins with `stratavore context list`, or ask for a token \
+            (`stratavore token create --role user`) and run `stratavore login`",
+        )
 }
 
-/// The failure for a node that closed an established connection because it does not accept our certificate.
-fn identity_rejected_failure(refusal: &Refusal) -> Failure {
+/// The failure for a node that closed an established connection because it does not accept our certificate. A *context* is a
+/// saved login to a cluster, and includes that certificate.
+fn identity_rejected_failure(refusal: &TlsRefusal) -> Failure {
     Failure::new(Exit::Permission, "the cluster does not accept this context's identity")
         .cause(refusal.to_string())
-        .next("ask for a new token (stratavore token create --role user) and run stratavore login")
+        .next("ask for a new token (`stratavore token create --role user`) and run `stratavore login`")
 }
 
 /// Whether a node sent this status. A status that tonic created locally from a transport error has a source error.
-pub(crate) fn is_reply(status: &Status) -> bool {
+pub(crate) fn is_from_node(status: &Status) -> bool {
     status.source().is_none()
 }
 
@@ -411,7 +425,7 @@ pub(crate) fn cause_of(status: &Status) -> String {
 macro_rules! services {
     ($($name:ident: $client:ident),* $(,)?) => {
         $(
-            #[doc = concat!("Calls of [`", stringify!($client), "`].")]
+            #[doc = concat!("Creates a [`", stringify!($client), "`].")]
             pub(crate) fn $name(channel: Channel) -> $client<Channel> {
                 $client::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
             }

@@ -1,9 +1,9 @@
 //! Decides whether to retry a call to the cluster after a failed attempt. [`Retry`] does no I/O and reads no clock: the client
 //! passes in the failure and the elapsed time.
 //!
-//! If no node ever received the request, the command fails with exit code 7 (unreachable). If a node was temporarily unavailable
-//! or its reply was lost, the call is retried until the timeout. It then fails with exit code 8, because a change may have taken
-//! effect.
+//! If no node ever received the request, the command fails with exit code 7 (unreachable). If a node was temporarily
+//! unavailable or its reply was lost, the call is retried until the timeout. The command then fails with exit code 8 (timeout),
+//! which tells the user that the request might have taken effect.
 
 use std::time::Duration;
 
@@ -12,23 +12,26 @@ use tonic::{Code, Status};
 use super::clock;
 use crate::errors::{self, Exit, Failure};
 
-/// The default timeout of a mutation. It is long enough for a leader election and for the restart of a node.
+/// The default timeout of a mutation, a call that changes the cluster's state. It is long enough for a leader election and for
+/// the restart of a node.
 const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The default timeout of a read. It is long enough for a leader election, but short because a user is waiting.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long to keep trying to reopen a stream that was open; the user watching it can stop at any time.
+/// The default timeout for reopening a lost stream. It can be long, because the user who is watching the stream can interrupt
+/// the command at any time.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A read is retried for this long when no node replies: the restart of a one-node cluster takes less.
+/// How long a read is retried if no attempt has reached a node. This is enough for the only node of a cluster to restart.
 const UNREACHED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A mutation is retried for this long when no node replies, because the only node of a cluster may be restarting.
+/// How long a mutation is retried if no attempt has reached a node. This too allows for a restart of a cluster's only node.
 const UNREACHED_MUTATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a call is retried while the host that it needs is disconnected, which usually lasts only until the host's agent has
-/// restarted. Time lost to other errors is not counted, because agents need time to reconnect after an election.
+/// How long a call is retried while the host that it needs is disconnected from the cluster. Usually the host agent, the daemon
+/// on that host, is only restarting. The timeout counts from the last failure of any other kind, so that time spent on a leader
+/// election does not use it up.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// First pause between attempts; doubled each time.
@@ -51,7 +54,7 @@ pub(crate) enum Call {
 
 /// How one attempt failed.
 #[derive(Debug)]
-pub(crate) enum Attempt {
+pub(crate) enum FailedAttempt {
     /// The node replied with a refusal.
     Refused(Status),
     /// The connection was lost after the request had been sent.
@@ -68,8 +71,9 @@ pub(crate) enum Decision {
     /// Retry after this pause.
     RetryAfter(Duration),
     Fail(Failure),
-    /// The request has had no effect. A request id contains a timestamp, and this one was refused only because this machine's clock
-    /// is wrong. The client may retry with an id that contains the cluster's time.
+    /// The request has had no effect. A request id contains a timestamp, and the cluster refused this id only because this
+    /// machine's clock differs too much from the cluster's. The client can safely retry with a new id that contains the cluster's
+    /// time, `cluster_ms`.
     RetryWithNewId {
         cluster_ms: u64,
         refusal: Failure,
@@ -85,12 +89,12 @@ pub(crate) struct Retry {
     timeout: Duration,
     /// The pause before the next attempt.
     pause: Duration,
-    /// Whether any attempt may have reached a node.
-    reached: bool,
+    /// Whether any attempt might have reached a node.
+    might_have_reached_node: bool,
     last_error: String,
     /// The elapsed time at the last failure that was not caused by a disconnected host. [`HOST_TIMEOUT`] counts from here.
-    host_awaited_since: Duration,
-    /// The next step that the error suggests when no node replies.
+    host_timeout_start: Duration,
+    /// The advice that the error message gives when no node replies.
     unreachable_advice: &'static str,
 }
 
@@ -107,16 +111,16 @@ impl Retry {
             operation: operation.to_owned(),
             timeout: timeout.unwrap_or(default),
             pause: PAUSE_MIN,
-            reached: false,
+            might_have_reached_node: false,
             last_error: String::new(),
-            host_awaited_since: Duration::ZERO,
+            host_timeout_start: Duration::ZERO,
             unreachable_advice: "",
         }
     }
 
-    /// Sets the next step that the error suggests when no node replies. An empty string selects the general advice.
-    pub(crate) fn with_unreachable_advice(mut self, next: &'static str) -> Self {
-        self.unreachable_advice = next;
+    /// Sets the advice that the error message gives when no node replies. An empty string selects the default advice.
+    pub(crate) fn with_unreachable_advice(mut self, advice: &'static str) -> Self {
+        self.unreachable_advice = advice;
         self
     }
 
@@ -125,47 +129,54 @@ impl Retry {
         self.timeout
     }
 
-    /// Decides after an attempt that ended `elapsed` after the call began.
-    pub(crate) fn after(&mut self, attempt: Attempt, elapsed: Duration) -> Decision {
-        let host_is_disconnected =
-            matches!(&attempt, Attempt::Refused(status) if errors::reason_of(status) == "host_disconnected");
+    /// Decides what to do after a failed attempt. `elapsed` is the time since the call began.
+    pub(crate) fn decide_after(&mut self, attempt: FailedAttempt, elapsed: Duration) -> Decision {
+        let host_is_disconnected = matches!(&attempt, FailedAttempt::Refused(status) if errors::refusal_reason(status) == "host_disconnected");
         if !host_is_disconnected {
-            self.host_awaited_since = elapsed;
+            self.host_timeout_start = elapsed;
         }
-        let max_wait = match attempt {
-            Attempt::Refused(status) => {
+        let time_limit = match attempt {
+            FailedAttempt::Refused(status) => {
                 if !is_transient(&status) {
                     let refusal = Failure::from_status(&status, &self.operation);
-                    // If an earlier attempt reached a node, it may have taken effect, so the request id must not be replaced.
-                    return match clock::cluster_time_from_refusal(&status).filter(|_| !self.reached) {
+                    // A refusal contains the cluster's time if it objects to the timestamp in the request id. A new id cures
+                    // that. But if an earlier attempt reached a node, the request might have taken effect, and a new id would
+                    // apply it twice.
+                    return match clock::cluster_time_from_refusal(&status)
+                        .filter(|_| !self.might_have_reached_node)
+                    {
                         Some(cluster_ms) => Decision::RetryWithNewId { cluster_ms, refusal },
                         None => Decision::Fail(refusal),
                     };
                 }
-                self.reached = true;
-                // This can be true only while the host is disconnected, because every other failure has just reset `host_awaited_since`.
-                if elapsed >= self.host_awaited_since + HOST_TIMEOUT {
+                self.might_have_reached_node = true;
+                // This can be true only if the host is disconnected, because for any other failure `host_timeout_start` was set
+                // to `elapsed` above.
+                if elapsed >= self.host_timeout_start + HOST_TIMEOUT {
                     return Decision::Fail(Failure::from_status(&status, &self.operation));
                 }
                 status.message().clone_into(&mut self.last_error);
                 self.timeout
             }
-            Attempt::Broken(why) => {
-                self.reached = true;
-                self.last_error = format!("the connection was lost: {why}");
+            FailedAttempt::Broken(cause) => {
+                self.might_have_reached_node = true;
+                self.last_error = format!("the connection was lost: {cause}");
                 self.timeout
             }
-            Attempt::Unreached(why) => {
-                self.last_error = why;
+            FailedAttempt::Unreached(cause) => {
+                self.last_error = cause;
                 match self.call {
-                    // The short limits apply only if nothing was sent. Otherwise keep trying, in order to learn the outcome.
-                    Call::Read if !self.reached => UNREACHED_READ_TIMEOUT.min(self.timeout),
-                    Call::Mutation { .. } if !self.reached => UNREACHED_MUTATION_TIMEOUT.min(self.timeout),
+                    // The short timeouts apply only if no attempt has reached a node. Otherwise keep trying, in order to learn
+                    // the outcome.
+                    Call::Read if !self.might_have_reached_node => UNREACHED_READ_TIMEOUT.min(self.timeout),
+                    Call::Mutation { .. } if !self.might_have_reached_node => {
+                        UNREACHED_MUTATION_TIMEOUT.min(self.timeout)
+                    }
                     _ => self.timeout,
                 }
             }
-            Attempt::TimedOut => {
-                self.reached = true;
+            FailedAttempt::TimedOut => {
+                self.might_have_reached_node = true;
                 if self.last_error.is_empty() {
                     "the node did not answer in time".clone_into(&mut self.last_error);
                 }
@@ -174,12 +185,16 @@ impl Retry {
         };
         let pause = self.pause;
         self.pause = (pause * 2).min(PAUSE_MAX);
-        if elapsed + pause < max_wait { Decision::RetryAfter(pause) } else { Decision::Fail(self.give_up()) }
+        if elapsed + pause < time_limit {
+            Decision::RetryAfter(pause)
+        } else {
+            Decision::Fail(self.give_up())
+        }
     }
 
     fn give_up(&self) -> Failure {
         let error = format!("cannot {}", self.operation);
-        if !self.reached {
+        if !self.might_have_reached_node {
             let failure = Failure::new(Exit::Unreachable, error);
             return failure
                 .cause(format!("no node replied: {}", self.last_error))
@@ -189,10 +204,12 @@ impl Retry {
         match &self.call {
             Call::Read | Call::Resume => Failure::new(Exit::Timeout, error)
                 .cause(format!("no answer within {waited}: {}", self.last_error))
-                .next("stratavore status (answers without quorum too), or repeat with a longer --timeout"),
+                .next("stratavore status (works even without a quorum), or repeat with a longer --timeout"),
             Call::Mutation { request_id } => Failure::new(Exit::Timeout, error)
                 .cause(format!("not confirmed within {waited}, the outcome is unknown: {}", self.last_error))
-                .next(format!("repeat with --request-id {request_id}, which never does it twice")),
+                .next(format!(
+                    "repeat with --request-id {request_id}; the request then takes effect at most once"
+                )),
         }
     }
 }
@@ -201,8 +218,9 @@ impl Retry {
 fn is_transient(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded => true,
-        // `Aborted` without a reason means that the leader changed. Other conflicts carry a reason.
-        Code::Aborted => errors::reason_of(status).is_empty(),
+        // A node that sends `Aborted` for a lasting conflict, such as a reused request id, puts a machine-readable reason in the
+        // error details. An `Aborted` without such a reason is assumed to be temporary, like a change of leader.
+        Code::Aborted => errors::refusal_reason(status).is_empty(),
         _ => false,
     }
 }
@@ -213,15 +231,17 @@ mod tests {
 
     use super::*;
 
-    const SECS: fn(u64) -> Duration = Duration::from_secs;
+    fn secs(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
 
-    fn mutation() -> Retry {
+    fn retry_for_mutation() -> Retry {
         Retry::new(Call::Mutation { request_id: "u".to_owned() }, "launch in demo", None)
     }
 
-    fn exit(decision: Decision) -> Exit {
+    fn exit_code(decision: Decision) -> Exit {
         match decision {
-            Decision::Fail(failure) => failure.exit(),
+            Decision::Fail(failure) => failure.exit_status(),
             other => panic!("{other:?}"),
         }
     }
@@ -233,50 +253,65 @@ mod tests {
     #[test]
     fn a_read_that_reaches_no_node_fails_soon_as_unreachable() {
         let mut retry = Retry::new(Call::Read, "x", None);
-        assert!(is_retry(&retry.after(Attempt::Unreached("refused".to_owned()), SECS(0))));
-        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), SECS(1))), Exit::Unreachable);
+        assert!(is_retry(&retry.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(0))));
+        assert_eq!(
+            exit_code(retry.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(1))),
+            Exit::Unreachable
+        );
     }
 
     #[test]
     fn a_mutation_that_reaches_no_node_is_retried_briefly() {
-        let mut retry = mutation();
-        assert!(is_retry(&retry.after(Attempt::Unreached("refused".to_owned()), SECS(1))));
-        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), SECS(5))), Exit::Unreachable);
+        let mut retry = retry_for_mutation();
+        assert!(is_retry(&retry.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(1))));
+        assert_eq!(
+            exit_code(retry.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(5))),
+            Exit::Unreachable
+        );
     }
 
     #[test]
     fn a_mutation_that_was_sent_is_retried_until_the_timeout() {
-        let mut retry = mutation();
-        assert!(is_retry(&retry.after(Attempt::Broken("reset".to_owned()), SECS(0))));
-        assert!(is_retry(&retry.after(Attempt::Unreached("refused".to_owned()), SECS(20))));
-        let Decision::Fail(failure) = retry.after(Attempt::Unreached("refused".to_owned()), SECS(30)) else {
+        let mut retry = retry_for_mutation();
+        assert!(is_retry(&retry.decide_after(FailedAttempt::Broken("reset".to_owned()), secs(0))));
+        assert!(is_retry(&retry.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(20))));
+        let Decision::Fail(failure) =
+            retry.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(30))
+        else {
             panic!()
         };
-        assert_eq!(failure.exit(), Exit::Timeout);
+        assert_eq!(failure.exit_status(), Exit::Timeout);
         assert!(failure.render().contains("--request-id u"), "{}", failure.render());
     }
 
     #[test]
     fn reopening_a_lost_stream_is_retried_for_ten_minutes() {
         let mut retry = Retry::new(Call::Resume, "x", None);
-        assert!(is_retry(&retry.after(Attempt::Unreached("refused".to_owned()), SECS(500))));
-        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), SECS(600))), Exit::Unreachable);
+        assert!(is_retry(&retry.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(500))));
+        assert_eq!(
+            exit_code(retry.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(600))),
+            Exit::Unreachable
+        );
     }
 
     #[test]
     fn a_call_without_quorum_is_retried_until_the_timeout() {
         for call in [Call::Read, Call::Mutation { request_id: "u".to_owned() }] {
-            let mut retry = Retry::new(call, "x", Some(SECS(3)));
-            assert!(is_retry(&retry.after(Attempt::Refused(Status::unavailable("no leader")), SECS(1))));
+            let mut retry = Retry::new(call, "x", Some(secs(3)));
+            assert!(is_retry(
+                &retry.decide_after(FailedAttempt::Refused(Status::unavailable("no leader")), secs(1))
+            ));
             assert_eq!(
-                exit(retry.after(Attempt::Refused(Status::unavailable("no leader")), SECS(3))),
+                exit_code(
+                    retry.decide_after(FailedAttempt::Refused(Status::unavailable("no leader")), secs(3))
+                ),
                 Exit::Timeout
             );
         }
     }
 
     #[test]
-    fn refusals_are_final() {
+    fn permanent_refusals_are_not_retried() {
         for (status, code) in [
             (Status::not_found("x"), Exit::NotFound),
             (Status::permission_denied("x"), Exit::Permission),
@@ -284,7 +319,10 @@ mod tests {
             (Status::resource_exhausted("x"), Exit::Quota),
             (Status::invalid_argument("x"), Exit::Usage),
         ] {
-            assert_eq!(exit(mutation().after(Attempt::Refused(status), SECS(0))), code);
+            assert_eq!(
+                exit_code(retry_for_mutation().decide_after(FailedAttempt::Refused(status), secs(0))),
+                code
+            );
         }
     }
 
@@ -293,29 +331,33 @@ mod tests {
         let expired = || {
             let metadata = [(stratavore_proto::CLUSTER_TIME.to_owned(), "1700000000000".to_owned())];
             let details = ErrorDetails::with_error_info("request_id_expired", "stratavore", metadata);
-            Attempt::Refused(Status::with_error_details(Code::FailedPrecondition, "x", details))
+            FailedAttempt::Refused(Status::with_error_details(Code::FailedPrecondition, "x", details))
         };
         let gets_new_id =
             |decision| matches!(decision, Decision::RetryWithNewId { cluster_ms: 1_700_000_000_000, .. });
-        assert!(gets_new_id(mutation().after(expired(), SECS(0))));
-        let mut unreached = mutation();
-        unreached.after(Attempt::Unreached("refused".to_owned()), SECS(0));
-        assert!(gets_new_id(unreached.after(expired(), SECS(1))), "no node had received the request");
-        for before in
-            [Attempt::Broken(String::new()), Attempt::TimedOut, Attempt::Refused(Status::unavailable("x"))]
-        {
-            let mut retry = mutation();
-            retry.after(before, SECS(0));
-            assert_eq!(exit(retry.after(expired(), SECS(1))), Exit::Conflict);
+        assert!(gets_new_id(retry_for_mutation().decide_after(expired(), secs(0))));
+        let mut unreached = retry_for_mutation();
+        unreached.decide_after(FailedAttempt::Unreached("refused".to_owned()), secs(0));
+        assert!(gets_new_id(unreached.decide_after(expired(), secs(1))), "no node had received the request");
+        for earlier_attempt in [
+            FailedAttempt::Broken(String::new()),
+            FailedAttempt::TimedOut,
+            FailedAttempt::Refused(Status::unavailable("x")),
+        ] {
+            let mut retry = retry_for_mutation();
+            retry.decide_after(earlier_attempt, secs(0));
+            assert_eq!(exit_code(retry.decide_after(expired(), secs(1))), Exit::Conflict);
         }
     }
 
     #[test]
     fn pauses_grow_to_a_bound() {
-        let mut retry = mutation();
+        let mut retry = retry_for_mutation();
         let mut previous = Duration::ZERO;
         for _ in 0..10 {
-            let Decision::RetryAfter(pause) = retry.after(Attempt::Broken(String::new()), SECS(0)) else {
+            let Decision::RetryAfter(pause) =
+                retry.decide_after(FailedAttempt::Broken(String::new()), secs(0))
+            else {
                 panic!()
             };
             assert!(pause >= previous && pause <= PAUSE_MAX);
@@ -330,14 +372,14 @@ mod tests {
         let details = ErrorDetails::with_error_info("host_disconnected", "stratavore", []);
         let disconnected = Status::with_error_details(Code::Unavailable, "not connected", details);
         let mut retry = Retry::new(Call::Read, "read", Some(Duration::from_secs(60)));
-        let mut after = |status: &Status, seconds| {
-            retry.after(Attempt::Refused(status.clone()), Duration::from_secs(seconds))
+        let mut decide = |status: &Status, seconds| {
+            retry.decide_after(FailedAttempt::Refused(status.clone()), Duration::from_secs(seconds))
         };
-        assert!(matches!(after(&Status::unavailable("no leader"), 6), Decision::RetryAfter(_)));
-        assert!(matches!(after(&disconnected, 7), Decision::RetryAfter(_)));
-        assert!(matches!(after(&disconnected, 10), Decision::RetryAfter(_)));
+        assert!(matches!(decide(&Status::unavailable("no leader"), 6), Decision::RetryAfter(_)));
+        assert!(matches!(decide(&disconnected, 7), Decision::RetryAfter(_)));
+        assert!(matches!(decide(&disconnected, 10), Decision::RetryAfter(_)));
         assert!(
-            matches!(after(&disconnected, 11), Decision::Fail(failure) if failure.exit() == Exit::Unreachable)
+            matches!(decide(&disconnected, 11), Decision::Fail(failure) if failure.exit_status() == Exit::Unreachable)
         );
     }
 }

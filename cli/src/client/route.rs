@@ -1,5 +1,6 @@
-//! The two routes by which calls reach the cluster. Normally the client connects to a node with the user's certificate. Inside a
-//! runner it can instead connect to the host's agent, which forwards the calls under that runner's identity.
+//! The two routes by which calls reach the cluster. Normally the client connects to a node with the user's certificate. If the
+//! client runs inside a *runner* (a command that the cluster has started on a host), it can instead connect to the *host agent*,
+//! Stratavore's daemon on that host. The host agent forwards the calls under the runner's identity.
 
 use std::io;
 
@@ -12,8 +13,8 @@ use super::Dialer;
 #[derive(Debug)]
 pub(crate) enum Route {
     Nodes(Dialer),
-    /// `Access` holds the name of the agent's socket and the runner's credentials.
-    Agent(Access),
+    /// `Access` holds the name of the host agent's socket and the runner's credentials.
+    HostAgent(Access),
 }
 
 impl From<Dialer> for Route {
@@ -29,17 +30,19 @@ impl Route {
     }
 }
 
-/// Returns the agent's socket and the runner's credentials from the environment, or `None` outside a runner.
+/// Returns the name of the host agent's socket and the runner's credentials, read from the environment, or `None` outside a
+/// runner.
 pub(crate) fn runner_access() -> Option<Access> {
     Access::parse(&std::env::var(access::VARIABLE).ok()?)
 }
 
-/// Connects to the agent and sends the runner's credentials. The listener must be root or this process's user.
-pub(super) async fn to_agent(access: &Access) -> io::Result<UnixStream> {
+/// Connects to the host agent and sends the runner's credentials. Fails unless the process that listens on the socket runs as
+/// root or as the same Unix user as this process.
+pub(super) async fn connect_to_host_agent(access: &Access) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(Access::address(&access.socket)).await?;
-    // Any process can take the socket name while the agent is down, so check the listener's user before sending the credentials.
+    // Any process can take the socket name while the host agent is down, so check who listens before sending the credentials.
     if ![0, rustix::process::geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
-        return Err(io::Error::other("another user is listening on its socket"));
+        return Err(io::Error::other("a process of another Unix user is listening on the socket"));
     }
     stream.write_all(format!("{}\n", access.text()).as_bytes()).await?;
     Ok(stream)

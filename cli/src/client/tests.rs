@@ -156,7 +156,7 @@ async fn a_request_refused_for_clock_skew_is_repeated_with_the_clusters_time() {
     // The top 48 bits of a UUIDv7 are its time in milliseconds.
     assert_eq!(request_ids[1].as_u128() >> 80, 1_700_000_000_000);
     // A request that may have taken effect is not sent again under a new id.
-    assert_eq!(revoke(&client).await.unwrap_err().exit(), Exit::Conflict);
+    assert_eq!(revoke(&client).await.unwrap_err().exit_status(), Exit::Conflict);
     let request_ids = fixture.request_ids.lock().unwrap().clone();
     assert_eq!((request_ids.len(), &request_ids[2]), (4, &request_ids[3]));
 }
@@ -171,7 +171,7 @@ async fn an_id_that_the_caller_chose_is_never_replaced() {
             .revoke_token(v1::RevokeTokenRequest { request_id, token_id: "t".to_owned() })
             .await
     });
-    assert_eq!(revoke.await.unwrap_err().exit(), Exit::Conflict);
+    assert_eq!(revoke.await.unwrap_err().exit_status(), Exit::Conflict);
     assert_eq!(*fixture.request_ids.lock().unwrap(), [chosen.to_string()]);
 }
 
@@ -192,7 +192,7 @@ async fn without_quorum_a_change_times_out() {
     let (timeout, debug) = (Some(Duration::from_millis(300)), false);
     let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), timeout, debug);
     let failure = revoke(&client).await.unwrap_err();
-    assert_eq!(failure.exit(), Exit::Timeout);
+    assert_eq!(failure.exit_status(), Exit::Timeout);
     assert!(fixture.request_ids.lock().unwrap().len() > 1);
 }
 
@@ -204,7 +204,7 @@ async fn a_call_is_unreachable_only_if_every_endpoint_fails() {
     list(&client).await.unwrap();
     let client = client_of(&fixture.pki, vec![dead.clone()]);
     let failure = list(&client).await.unwrap_err();
-    assert_eq!(failure.exit(), Exit::Unreachable);
+    assert_eq!(failure.exit_status(), Exit::Unreachable);
     assert!(failure.render().contains(&dead), "{}", failure.render());
 }
 
@@ -227,7 +227,7 @@ async fn a_silent_endpoint_does_not_hold_up_the_others() {
             return;
         }
     }
-    panic!("the next endpoint is asked late");
+    panic!("the silent endpoint delayed the call in every attempt");
 }
 
 #[tokio::test]
@@ -235,8 +235,8 @@ async fn a_removed_key_and_a_foreign_cluster_are_permission_failures() {
     let removed = fixture(KeyStatus::Revoked, vec![]).await;
     let client = client_of(&removed.pki, vec![removed.proxy.endpoint.clone()]);
     let failure = list(&client).await.unwrap_err();
-    assert_eq!(failure.exit(), Exit::Permission, "{}", failure.render());
+    assert_eq!(failure.exit_status(), Exit::Permission, "{}", failure.render());
     assert!(failure.render().contains("removed"), "{}", failure.render());
     let foreign = client_of(&Pki::new(), vec![removed.proxy.endpoint.clone()]);
-    assert_eq!(list(&foreign).await.unwrap_err().exit(), Exit::Permission);
+    assert_eq!(list(&foreign).await.unwrap_err().exit_status(), Exit::Permission);
 }

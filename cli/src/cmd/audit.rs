@@ -1,5 +1,6 @@
-//! The `audit list` and `audit verify` commands. The audit log consists of the events that record who requested what. Each event
-//! contains a hash of the previous one, and `verify` checks this chain of hashes.
+//! The `audit list` and `audit verify` commands. The cluster records every change in its event log, and can keep a copy of that
+//! log in Postgres. The audit log is the part of the event log that says who requested what. Each event contains a hash of the
+//! previous event, and `verify` checks this *audit chain*.
 
 use std::process::ExitCode;
 
@@ -9,7 +10,7 @@ use stratavore_proto::v1::{ListAuditRequest, VerifyAuditRequest, VerifyAuditResp
 use super::OK;
 use super::history::{self, Page, Paging};
 use crate::app::App;
-use crate::args::value::{self, unix_ms};
+use crate::args::value::{self, to_request_time};
 use crate::client;
 use crate::complete;
 use crate::errors::{Exit, Failure, Result};
@@ -25,17 +26,17 @@ pub(crate) struct AuditArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// List the requests that people made, refused ones included, oldest first.
+    /// List the requests that users made, oldest first. Refused requests are included.
     #[command(after_help = "Example:\n  stratavore audit list --verb launch,kill --since 24h")]
     List(AuditFilter),
-    /// Check that nobody altered, deleted or reordered an event, in the event log and in Postgres.
+    /// Check that no event was altered, deleted or reordered in the event log or in its Postgres copy.
     #[command(after_help = "Example:\n  stratavore audit verify --since 7d")]
     Verify(AuditRange),
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AuditFilter {
-    /// Only requests by this person.
+    /// Only requests by this user.
     #[arg(long, value_name = "USER", add = complete::users())]
     pub(crate) actor: Option<String>,
     /// Only requests about this project.
@@ -46,11 +47,11 @@ pub(crate) struct AuditFilter {
     pub(crate) verbs: Vec<String>,
     #[command(flatten)]
     pub(crate) range: AuditRange,
-    /// Before this time.
-    #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
+    /// Only requests made before this time.
+    #[arg(long, value_name = "TIME", value_parser = value::parse_point_in_time)]
     pub(crate) until: Option<i64>,
-    /// Start after this event, to get the next page.
-    #[arg(long, value_name = "ID", value_parser = value::event_position)]
+    /// Start after the event with this id, to get the next page.
+    #[arg(long, value_name = "ID", value_parser = value::parse_event_position)]
     pub(crate) after: Option<value::EventPosition>,
     #[command(flatten)]
     pub(crate) paging: Paging,
@@ -58,22 +59,22 @@ pub(crate) struct AuditFilter {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct AuditRange {
-    /// From this time on: 10m (ago) or 2026-01-31T12:00:00Z.
-    #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
+    /// Start at this time, such as 10m (ten minutes ago) or 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = value::parse_point_in_time)]
     pub(crate) since: Option<i64>,
 }
 
 impl AuditRange {
     /// Returns `--since` in Unix milliseconds, or 0 if it was not given.
     pub(crate) fn since_unix_ms(self) -> u64 {
-        unix_ms(self.since)
+        to_request_time(self.since)
     }
 }
 
-/// Lists the audit entries, or verifies their hash chain.
+/// Lists the audit log, or verifies the audit chain.
 ///
 /// # Errors
-/// Fails when the cluster refuses the request, and with exit code 9 when the chain is broken.
+/// Fails if the cluster refuses the request. Fails with exit code 9 if the chain is broken.
 pub(crate) async fn run(app: &App, args: AuditArgs) -> Result<ExitCode> {
     match args.command {
         AuditCommand::List(filter) => list(app, filter).await,
@@ -84,28 +85,35 @@ pub(crate) async fn run(app: &App, args: AuditArgs) -> Result<ExitCode> {
 async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
     let paging = filter.paging;
     let has_start = filter.range.since.is_some() || filter.after.is_some();
-    let first = ListAuditRequest {
-        after: history::position(app, filter.after).await?,
+    let first_request = ListAuditRequest {
+        after: history::resolve_position(app, filter.after).await?,
         page_size: paging.limit,
         // `last` asks for the newest page instead of the oldest.
         last: paging.is_backwards(app, has_start),
-        before: paging.before(app).await?,
-        // The cluster names actors as `KIND/NAME`. Only people's requests are listed, so a bare name must be a user's.
+        before: paging.resolve_before(app).await?,
+        // The cluster identifies the sender of a request as `KIND/NAME`. This command lists only requests by users, so the
+        // kind defaults to `user`.
         actor: filter
             .actor
             .map_or_else(String::new, |name| if name.contains('/') { name } else { format!("user/{name}") }),
         project: filter.project.unwrap_or_default(),
         verbs: filter.verbs,
         since_unix_ms: filter.range.since_unix_ms(),
-        until_unix_ms: unix_ms(filter.until),
+        until_unix_ms: to_request_time(filter.until),
     };
-    // A node may return a partial page. Each further request continues from the entries fetched so far.
+    // A node can return fewer entries than requested. Each further request continues where the page so far stops: at its
+    // `next` event id when paging forwards, or at its `previous` event id when paging backwards.
     let page = Page::fill(paging.limit, async |so_far, page_size| {
-        let (after, before) = (so_far.next.or(first.after), so_far.previous.or(first.before));
-        let request = ListAuditRequest { after, before, page_size, ..first.clone() };
+        let (after, before) = (so_far.next.or(first_request.after), so_far.previous.or(first_request.before));
+        let request = ListAuditRequest { after, before, page_size, ..first_request.clone() };
         let call = async |channel| client::audit(channel).list_audit(request.clone()).await;
-        let answer = app.client()?.read("read the audit", call).await?;
-        Ok(Page { entries: answer.entries, next: answer.next, previous: answer.previous, note: answer.note })
+        let response = app.client()?.read("read the audit log", call).await?;
+        Ok(Page {
+            entries: response.entries,
+            next: response.next,
+            previous: response.previous,
+            note: response.note,
+        })
     })
     .await?;
     view::audit::print(app.output(), &page.entries)?;
@@ -115,32 +123,36 @@ async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
 
 async fn verify(app: &App, range: AuditRange) -> Result<ExitCode> {
     let request = VerifyAuditRequest { since_unix_ms: range.since_unix_ms() };
-    let resumed = false;
+    // The stream is opened once, and is not reopened if it breaks.
+    let is_reconnect = false;
     let mut stream = app
         .client()?
-        .open(VERIFY_OPERATION, resumed, async |channel| client::audit(channel).verify_audit(request).await)
+        .open_stream(VERIFY_OPERATION, is_reconnect, async |channel| {
+            client::audit(channel).verify_audit(request).await
+        })
         .await?;
     // The final result for each source of events: the event log, and Postgres.
-    let mut checked: Vec<VerifyAuditResponse> = Vec::new();
+    let mut results: Vec<VerifyAuditResponse> = Vec::new();
     let stream_result = loop {
         match stream.message().await {
-            Ok(Some(response)) if response.finished => checked.push(response),
+            Ok(Some(response)) if response.finished => results.push(response),
             Ok(Some(_)) => {}
             Ok(None) => break Ok(()),
             Err(status) => break Err(Failure::from_status(&status, VERIFY_OPERATION)),
         }
     };
-    view::audit::print_checks(app.output(), &checked)?;
-    let broken = checked.iter().find_map(|source| source.broken.as_ref().map(|broken| (source, broken)));
-    if let Some((source, broken)) = broken {
-        let at = view::event::id_text(&broken.at.unwrap_or_default());
-        let place = view::audit::source_name(&source.source);
-        return Err(Failure::new(Exit::Tampered, format!("the audit chain breaks at event {at} in {place}"))
+    view::audit::print_verifications(app.output(), &results)?;
+    let first_break = results.iter().find_map(|result| result.broken.as_ref().map(|broken| (result, broken)));
+    if let Some((result, broken)) = first_break {
+        let event_id = view::event::id_text(&broken.at.unwrap_or_default());
+        let source = view::audit::source_name(&result.source);
+        return Err(Failure::new(Exit::Tampered, format!("the audit chain breaks at event {event_id} in {source}"))
             .cause(&broken.what)
-            .next("compare with a backup; stratavore audit verify --since TIME checks later events"));
+            .next("compare the event with a backup; to check the events after it, run `stratavore audit verify --since TIME`"));
     }
+    // A broken chain matters more than an error of the stream, so that error is reported only now.
     stream_result?;
-    if checked.is_empty() {
+    if results.is_empty() {
         return Err(Failure::new(Exit::Generic, format!("cannot {VERIFY_OPERATION}"))
             .cause("the node ended the stream before the check was complete")
             .next("try again"));

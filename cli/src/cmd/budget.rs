@@ -1,5 +1,6 @@
-//! The `budget` command. A budget limits the tokens or dollars that coding-agent sessions may spend in a period. Its scope says
-//! whose spending it counts: everybody's, or that of one project, user or session.
+//! The `budget` command. A budget limits the model tokens or dollars that sessions are allowed to spend in a period. A session
+//! is one conversation of a coding agent, such as Claude Code. A budget's scope says whose spending it counts: everybody's, or
+//! that of one project, user or session.
 
 use std::process::ExitCode;
 
@@ -15,7 +16,7 @@ const PERIODS: [&str; 5] = ["hourly", "daily", "weekly", "monthly", "total"];
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct BudgetArgs {
-    /// global, project:NAME, user:NAME or session:NAME; without it a change is for the global budget.
+    /// Whose budgets: global, project:NAME, user:NAME or session:NAME; set, reset and remove use global by default.
     #[arg(long, global = true, value_name = "SCOPE")]
     scope: Option<String>,
     #[command(subcommand)]
@@ -32,14 +33,14 @@ enum Action {
     /// Show the budgets, and how much of each is spent.
     #[command(after_help = "Example:\n  stratavore budget status --scope project:web")]
     Status,
-    /// Show the budgets that apply, which sessions have reserved parts of them, and which wait.
+    /// Show the budgets that apply, how much each session has reserved, and which sessions are waiting.
     #[command(after_help = "Example:\n  stratavore budget explain web-1")]
     Explain {
         /// Short for --scope session:SESSION.
         #[arg(add = crate::complete::sessions())]
         session: Option<String>,
     },
-    /// Count from zero for the rest of the period; the recorded usage is kept.
+    /// Reset the amount spent in this period to zero; the records of past usage are kept.
     #[command(after_help = "Example:\n  stratavore budget reset daily --scope project:web")]
     Reset(BudgetSelection),
     /// Remove budgets.
@@ -49,19 +50,19 @@ enum Action {
 
 #[derive(Debug, Clone, Args)]
 struct SetArgs {
-    /// How often the budget resets; a session's total never does.
+    /// How often the budget resets; `total` never resets, and is only for sessions.
     #[arg(value_parser = PERIODS)]
     period: String,
-    /// Tokens, like 500000 or 2.5M; with --usd dollars, like 12.50.
+    /// The limit in tokens, like 500000 or 2.5M, or in dollars with --usd, like 12.50.
     #[arg(allow_negative_numbers = true)]
     amount: String,
     /// The amount is in US dollars.
     #[arg(long)]
     usd: bool,
-    /// A request over the budget waits (park, the default), fails (stop) or is sent anyway (warn).
+    /// Whether a model request that exceeds the budget waits (park, the default), fails (stop) or is sent anyway (warn).
     #[arg(long, value_parser = ["park", "stop", "warn"])]
     action: Option<String>,
-    /// Time zone of its periods, like Europe/Berlin; by default the project's, else that of the scope's other budgets, else UTC.
+    /// Time zone of the periods, like Europe/Berlin; by default that of the project or of a budget covering this scope, else UTC.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
 }
@@ -91,11 +92,12 @@ pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
         Action::Status => list(app, scope, explain).await?,
         Action::Explain { session } => {
             let scope = session.map_or(scope, |session| format!("session:{session}"));
-            view::spending::explanation(app.output(), &list(app, scope, explain).await?)?;
+            // A grant is the part of a budget that a session has reserved.
+            view::spending::print_budgets_and_grants(app.output(), &list(app, scope, explain).await?)?;
             return OK;
         }
     };
-    view::spending::budgets(app.output(), &answer.budgets)?;
+    view::spending::print_budgets(app.output(), &answer.budgets)?;
     OK
 }
 
@@ -107,20 +109,19 @@ async fn list(app: &App, scope: String, explain: bool) -> Result<ListBudgetsResp
     app.client()?.read("list the budgets", call).await
 }
 
-/// Sets a budget. `mutate` supplies the request id, by which the cluster recognises a retry.
+/// Sets a budget, and tells the user if the amount spent already exceeds the new limit.
 async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsResponse> {
     let amount = parse_amount(&args.amount, args.usd).ok_or_else(|| {
         Failure::usage(format!("{:?} is not a valid amount for a budget", args.amount))
-            .cause(
-                "it is below zero, too large, or not a whole number of tokens or of millionths of a dollar",
-            )
+            .cause("it is below zero, too large, or more precise than one token or one millionth of a dollar")
             .next("write it like 500000 or 2.5M, or like 12.50 with --usd")
     })?;
     let request = SetBudgetRequest {
+        // The cluster recognises a retry by its request id. `mutate` below generates one, because it is given `None`.
         request_id: String::new(),
         scope,
         period: args.period,
-        unit: unit(args.usd),
+        unit: unit_name(args.usd),
         amount,
         action: args.action.unwrap_or_default(),
         time_zone: args.time_zone.unwrap_or_default(),
@@ -135,7 +136,7 @@ async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsRespo
         .any(|budget| budget.period == request.period && budget.unit == request.unit && budget.spent > amount)
     {
         view::print_message(
-            "more than that is spent already in this period; `stratavore budget reset` restarts the count",
+            "more than the new limit was spent already in this period; to count from zero, run `stratavore budget reset`",
         );
     }
     Ok(answer)
@@ -148,7 +149,7 @@ async fn reset_or_remove(
     remove: bool,
 ) -> Result<ListBudgetsResponse> {
     // An empty unit or period selects budgets of every unit or period.
-    let unit = if selection.usd || selection.tokens { unit(selection.usd) } else { String::new() };
+    let unit = if selection.usd || selection.tokens { unit_name(selection.usd) } else { String::new() };
     let request = ResetBudgetRequest {
         request_id: String::new(),
         scope,
@@ -163,14 +164,14 @@ async fn reset_or_remove(
 }
 
 /// The name of the unit in the API.
-fn unit(usd: bool) -> String {
+fn unit_name(usd: bool) -> String {
     if usd { "micro_usd" } else { "tokens" }.into()
 }
 
 /// Parses an amount into whole tokens or, with `usd`, into millionths of a dollar.
 fn parse_amount(text: &str, usd: bool) -> Option<u64> {
     let decimals = if usd { 6 } else { 0 };
-    stratavore_settings::amount::scaled(text, decimals)
+    stratavore_settings::amount::parse_scaled(text, decimals)
 }
 
 #[cfg(test)]
@@ -178,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_exact_or_refused() {
+    fn amounts_are_parsed_exactly_or_refused() {
         assert_eq!(["0", "17", "2.5M"].map(|text| parse_amount(text, false)), [0, 17, 2_500_000].map(Some));
         assert_eq!(
             ["0.000001", "19.99", "1k"].map(|text| parse_amount(text, true)),

@@ -12,7 +12,7 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::status::{self, StatusArgs};
+use super::status::{self, StaleReadArgs};
 use super::{OK, constraints, export, snapshot};
 use crate::app::App;
 use crate::args::{Output, value};
@@ -20,7 +20,7 @@ use crate::client;
 use crate::complete;
 use crate::errors::Result;
 use crate::view;
-use crate::view::cluster::Changed;
+use crate::view::cluster::ClusterOutcome;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClusterArgs {
@@ -30,23 +30,23 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct RequestId {
-    /// Idempotency key.
+    /// Idempotency key: repeating the command with the same key has no further effect.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show the nodes, and what the loss of one would mean.
+    /// Show the nodes, and what would happen if one of them failed.
     #[command(after_help = "Example:\n  stratavore cluster status")]
-    Status(StatusArgs),
-    /// Remove a node permanently: its key is revoked at once, and a non-voting node takes over its vote.
+    Status(StaleReadArgs),
+    /// Remove a node permanently and revoke its credentials; a non-voting node, if any, becomes a voter instead.
     #[command(after_help = "Example:\n  stratavore cluster remove 3")]
     Remove {
-        /// Id of the node (stratavore cluster status).
+        /// Id of the node, as shown by `stratavore cluster status`.
         #[arg(value_name = "NODE", add = complete::nodes())]
         node: u64,
-        /// Allow an even number of nodes to remain; one of them then loses its vote.
+        /// Allow an even number of nodes to remain; one of them then becomes a non-voting node.
         #[arg(long)]
         allow_even: bool,
         #[command(flatten)]
@@ -58,7 +58,7 @@ pub(crate) enum ClusterCommand {
         #[arg(value_name = "NODE", add = complete::nodes())]
         node: Option<u64>,
     },
-    /// Write a backup of the cluster's state to a file. It holds the cluster's signing key.
+    /// Write a backup of the cluster's state to a file. The file contains the cluster's private CA key.
     #[command(after_help = "Example:\n  stratavore cluster snapshot farm.backup")]
     Snapshot {
         /// The file to create; an existing file is not overwritten.
@@ -68,11 +68,11 @@ pub(crate) enum ClusterCommand {
     /// Print the whole replicated state as JSON, without secrets, to inspect it or to compare nodes.
     #[command(after_help = "Example:\n  stratavore cluster export >state.json")]
     Export {
-        /// Fail unless the node is at this applied index (stratavore status); by default export the current state.
+        /// Fail unless INDEX is the last Raft log entry that the node has applied, as shown by `stratavore status`.
         #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
         at: Option<u64>,
     },
-    /// Finish an upgrade once all nodes run the new version: enables its features and rules out a downgrade.
+    /// Finish an upgrade once all nodes run the new version. This enables the new features and prevents a downgrade.
     #[command(after_help = "Example:\n  stratavore cluster finalize")]
     Finalize {
         /// Finalize this cluster version instead of the newest.
@@ -81,13 +81,13 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         request: RequestId,
     },
-    /// Announce a planned outage of the control plane, so that no runner stops because of it.
+    /// Announce a planned outage of the nodes, so that commands on the hosts keep running during it.
     #[command(after_help = "Examples:\n  \
         stratavore cluster maintenance --for 20m\n  \
         stratavore cluster maintenance --end")]
     Maintenance {
-        /// How long, at most 30m.
-        #[arg(long = "for", value_name = "DURATION", value_parser = value::duration, required_unless_present = "end")]
+        /// How long the maintenance lasts, at most 30m.
+        #[arg(long = "for", value_name = "DURATION", value_parser = value::parse_duration, required_unless_present = "end")]
         length: Option<Duration>,
         /// End the maintenance now.
         #[arg(long, conflicts_with = "length")]
@@ -95,7 +95,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         request: RequestId,
     },
-    /// Show or set countable resources that belong to no host, such as floating licences; 0 removes one.
+    /// Show or set countable resources that belong to no host, such as floating licences; NAME=0 removes a resource.
     #[command(after_help = "Example:\n  stratavore cluster resources licence=5")]
     Resources {
         #[arg(value_name = "NAME=N", value_parser = constraints::parse_amount)]
@@ -113,7 +113,7 @@ pub(crate) enum ClusterCommand {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ClockCommand {
-    /// Set the cluster's clock back to the real time after a wrong clock moved it ahead; unused tokens become invalid.
+    /// Set the cluster's clock back to the real time if it has jumped ahead; unused join tokens become invalid.
     #[command(after_help = "Example:\n  stratavore cluster clock reset")]
     Reset(RequestId),
 }
@@ -123,12 +123,12 @@ pub(crate) enum ClockCommand {
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
-    let changed = match args.command {
+    let outcome = match args.command {
         ClusterCommand::Resources { amounts, request } => {
-            return constraints::cluster_resources(app, request.request_id, amounts).await;
+            return constraints::run_cluster_resources(app, request.request_id, amounts).await;
         }
         ClusterCommand::Status(args) => {
-            view::cluster::print_nodes(app.output(), &status::get(app, args.stale).await?)?;
+            view::cluster::print_nodes(app.output(), &status::fetch(app, args.stale).await?)?;
             return OK;
         }
         ClusterCommand::Remove { node, allow_even, request } => {
@@ -146,7 +146,7 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
             reset_clock(app, request.request_id).await?
         }
     };
-    view::cluster::print_changed(app.output(), &changed)?;
+    view::cluster::print_outcome(app.output(), &outcome)?;
     OK
 }
 
@@ -171,7 +171,7 @@ fn print_removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeR
         ));
         if changes_ca {
             view::print_message(
-                "it has the cluster's CA key, so the CA is being replaced; unused join tokens become invalid",
+                "the removed node still has the cluster's CA key, so the CA is being replaced; unused join tokens become invalid",
             );
         }
     }
@@ -179,10 +179,12 @@ fn print_removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeR
     OK
 }
 
-/// Hands leadership to `node`. Without one, the request names node 0, which leaves the choice to the cluster.
-async fn transfer_leader(app: &App, node: Option<u64>) -> Result<Changed> {
+/// Hands leadership to `node`. If `node` is `None`, the request contains the id 0, which lets the cluster choose the new leader.
+async fn transfer_leader(app: &App, node: Option<u64>) -> Result<ClusterOutcome> {
     let operation =
         node.map_or_else(|| "hand leadership over".to_owned(), |node| format!("let node {node} lead"));
+    // `mutate` is for requests that have a request id. This request has none, so it is sent with `read`, although it changes the
+    // leader.
     let answer = app
         .client()?
         .read(&operation, async |channel| {
@@ -190,10 +192,10 @@ async fn transfer_leader(app: &App, node: Option<u64>) -> Result<Changed> {
             client::cluster(channel).transfer_leader(request).await
         })
         .await?;
-    Ok(Changed::Leader { leader: answer.leader })
+    Ok(ClusterOutcome::Leader { leader: answer.leader })
 }
 
-async fn finalize(app: &App, version: Option<u32>, request_id: Option<Uuid>) -> Result<Changed> {
+async fn finalize(app: &App, version: Option<u32>, request_id: Option<Uuid>) -> Result<ClusterOutcome> {
     let answer = app
         .client()?
         .mutate("finalize the cluster version", request_id, async |channel, request_id| {
@@ -201,10 +203,10 @@ async fn finalize(app: &App, version: Option<u32>, request_id: Option<Uuid>) -> 
             client::cluster(channel).finalize(request).await
         })
         .await?;
-    Ok(Changed::Version { version: answer.version })
+    Ok(ClusterOutcome::Version { version: answer.version })
 }
 
-async fn set_maintenance(app: &App, length: Duration, request_id: Option<Uuid>) -> Result<Changed> {
+async fn set_maintenance(app: &App, length: Duration, request_id: Option<Uuid>) -> Result<ClusterOutcome> {
     let for_ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
     let operation = if for_ms == 0 { "end maintenance" } else { "begin maintenance" };
     let answer = app
@@ -213,18 +215,19 @@ async fn set_maintenance(app: &App, length: Duration, request_id: Option<Uuid>) 
             client::cluster(channel).set_maintenance(SetMaintenanceRequest { request_id, for_ms }).await
         })
         .await?;
-    Ok(Changed::Maintenance { until: view::time::rfc3339(answer.until_unix_ms) })
+    Ok(ClusterOutcome::Maintenance { until: view::time::format_rfc3339(answer.until_unix_ms) })
 }
 
-async fn reset_clock(app: &App, request_id: Option<Uuid>) -> Result<Changed> {
-    // The usual request id (a UUIDv7) contains a time, which a cluster with a wrong clock would refuse. A UUIDv4 contains none,
-    // and every release accepts it.
+async fn reset_clock(app: &App, request_id: Option<Uuid>) -> Result<ClusterOutcome> {
+    // A request id is usually a UUIDv7, which contains the time of its creation. The cluster compares that time with its own
+    // clock, and would refuse the id if the clock is wrong. A UUIDv4 contains no time, so it is accepted, even by nodes that run
+    // an older release.
     let request_id = Some(request_id.unwrap_or_else(Uuid::new_v4));
     let answer = app
         .client()?
-        .mutate("lower the cluster's clock", request_id, async |channel, request_id| {
+        .mutate("reset the cluster's clock", request_id, async |channel, request_id| {
             client::cluster(channel).reset_clock(ResetClockRequest { request_id }).await
         })
         .await?;
-    Ok(Changed::Clock { now: view::time::rfc3339(answer.now_unix_ms) })
+    Ok(ClusterOutcome::Clock { now: view::time::format_rfc3339(answer.now_unix_ms) })
 }

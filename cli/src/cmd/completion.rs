@@ -1,5 +1,5 @@
-//! The `completion SHELL` command, which prints the script that registers tab completion with a shell. The script calls this
-//! program for the candidates; that code is in [`crate::complete`].
+//! The `completion SHELL` command, which prints the script that registers tab completion with a shell. When the user presses
+//! Tab, the script calls this program to get the possible completions, which [`crate::complete`] computes.
 
 use std::process::ExitCode;
 
@@ -8,9 +8,9 @@ use clap_complete::env::Shells;
 
 use super::OK;
 use crate::errors::{Exit, Failure, Result};
-use crate::{program, view};
+use crate::{suggested_commands, view};
 
-/// Shells with completion.
+/// The shells for which tab completion is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Shell {
     Bash,
@@ -40,11 +40,12 @@ pub(crate) fn run(args: &CompletionArgs) -> Result<ExitCode> {
     };
     let failure = || Failure::new(Exit::Generic, format!("cannot write the completion for {name}"));
     let shells = Shells::builtins();
-    let shell = shells.completer(name).ok_or_else(failure)?;
+    let completer = shells.completer(name).ok_or_else(failure)?;
     let mut script = Vec::new();
-    // The arguments: the environment variable that asks for candidates, the name for the script, the command to complete, and the
-    // program that the script calls, which is this one as the user called it.
-    shell.write_registration("COMPLETE", "stratavore", "stratavore", program::called(), &mut script)?;
+    // The script runs this program, by the name or path that the user has just used, with this environment variable set.
+    let (this_program, env_variable) = (suggested_commands::invoked_as(), "COMPLETE");
+    // `stratavore` is both the name used for the script's shell functions and the command to complete.
+    completer.write_registration(env_variable, "stratavore", "stratavore", this_program, &mut script)?;
     view::print(&String::from_utf8(script).map_err(|error| failure().cause(error.to_string()))?)?;
     OK
 }

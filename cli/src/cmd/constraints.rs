@@ -1,5 +1,6 @@
-//! The options of `launch` that restrict which hosts a runner may be placed on, and the commands that set countable resources. A
-//! countable resource, such as GPUs or licences, belongs to one host or to the whole cluster, and runners reserve units of it.
+//! The options of `stratavore launch` that restrict on which hosts a runner (a command that the cluster runs) can be placed, and
+//! the commands that set countable resources. A countable resource, such as GPUs or licences, belongs to one host or to the whole
+//! cluster, and runners reserve units of it.
 
 use std::process::ExitCode;
 
@@ -11,30 +12,30 @@ use super::OK;
 use crate::app::App;
 use crate::args::Output;
 use crate::errors::Result;
-use crate::{client, read, view};
+use crate::{client, cluster_reads, view};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConstraintArgs {
-    /// Reserve a countable resource of the host or of the cluster, like gpu=2 or licence.
+    /// Reserve a countable resource of the host or of the cluster, like gpu=2. A name without a number reserves one unit.
     #[arg(long = "resource", value_name = "NAME[=N]", value_parser = parse_amount_or_one)]
     resources: Vec<(String, u64)>,
-    /// Only on hosts where this holds: LABEL, LABEL=VALUE, host:NAME, group:NAME (a runner of that group is there), feature:WORD,
-    /// program:NAME, 'program:claude>=2.1'.
+    /// Run only on hosts that meet this condition: LABEL, LABEL=VALUE, host:NAME, group:NAME (a runner of that group is on the
+    /// host), feature:WORD (an ability detected on the host), program:NAME (the program is installed), 'program:claude>=2.1'.
     #[arg(long, value_name = "CONDITION")]
     require: Vec<String>,
-    /// Never on hosts where this holds.
+    /// Never run on hosts that meet this condition.
     #[arg(long, value_name = "CONDITION")]
     forbid: Vec<String>,
-    /// Prefer hosts where this holds.
+    /// Prefer hosts that meet this condition.
     #[arg(long, value_name = "CONDITION")]
     prefer: Vec<String>,
-    /// Avoid hosts where this holds, if possible.
+    /// Avoid hosts that meet this condition, if possible.
     #[arg(long, value_name = "CONDITION")]
     avoid: Vec<String>,
-    /// Put the runner in this group of its project, for group:NAME conditions and --spread.
+    /// Put the runner in this group, which --spread and group:NAME conditions refer to. Each project has its own groups.
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// Spread the group evenly over the values of this label; `host` spreads it over the hosts.
+    /// Spread the group's runners evenly over the values of this host label. Use `host` to spread them over the individual hosts.
     #[arg(long, value_name = "LABEL")]
     spread: Option<String>,
     /// Also allow hosts with this taint (a tag that keeps other launches away).
@@ -43,8 +44,8 @@ pub(crate) struct ConstraintArgs {
 }
 
 impl ConstraintArgs {
-    /// Returns `None` if none of these options was given, because clusters of the first release accept only launches without
-    /// constraints.
+    /// Returns `None` if none of these options was given, because a cluster that runs Stratavore's first release accepts only
+    /// launch requests without constraints.
     pub(super) fn to_proto(&self) -> Option<Constraints> {
         let Self { resources, require, forbid, prefer, avoid, group, spread, tolerations } = self.clone();
         let (group, spread, resources) =
@@ -57,10 +58,10 @@ impl ConstraintArgs {
 
 /// Parses `NAME=N`.
 pub(super) fn parse_amount(text: &str) -> std::result::Result<(String, u64), String> {
-    let pair = text
+    let name_and_amount = text
         .split_once('=')
         .and_then(|(name, amount)| Some((name.trim().to_owned(), amount.trim().parse().ok()?)));
-    pair.ok_or_else(|| "write it as NAME=N with a whole number, such as gpu=2".to_owned())
+    name_and_amount.ok_or_else(|| "write it as NAME=N with a whole number, such as gpu=2".to_owned())
 }
 
 /// Parses `NAME=N`, or a bare `NAME`, which means one unit.
@@ -75,11 +76,12 @@ pub(super) async fn set_resources(
     request_id: Option<Uuid>,
     amounts: Vec<(String, u64)>,
 ) -> Result<SetResourcesResponse> {
-    // In the request, an empty name means the cluster.
+    // Reject an empty host name, because the node would take it to mean the whole cluster. `next` suggests a command to run.
     if host == Some("") {
         return Err(crate::errors::Failure::usage("the host's name is empty").next("stratavore hosts"));
     }
     let request = SetResourcesRequest {
+        // `mutate` supplies the request id when it makes the call.
         request_id: String::new(),
         host: host.unwrap_or_default().to_owned(),
         amounts: amounts.into_iter().collect(),
@@ -93,19 +95,22 @@ pub(super) async fn set_resources(
 }
 
 /// Runs `cluster resources`: sets the given amounts, if any, and prints the resources that belong to the whole cluster.
-pub(super) async fn cluster_resources(
+pub(super) async fn run_cluster_resources(
     app: &App,
     request_id: Option<Uuid>,
     amounts: Vec<(String, u64)>,
 ) -> Result<ExitCode> {
-    let (include_removed, allow_stale) = (false, false);
+    let (include_removed_hosts, allow_stale_read) = (false, false);
+    // In both responses, `shared` holds the resources that belong to the whole cluster.
     let resources = match amounts.is_empty() {
-        true => read::hosts(app, include_removed, allow_stale).await?.shared,
+        true => cluster_reads::fetch_hosts(app, include_removed_hosts, allow_stale_read).await?.shared,
         false => set_resources(app, None, request_id, amounts).await?.shared,
     };
-    view::host::print_shared(app.output(), &resources)?;
+    view::host::print_shared_resources(app.output(), &resources)?;
     if resources.is_empty() && app.output() == Output::Table {
-        view::print_message("the cluster shares no resources; next: stratavore cluster resources NAME=N");
+        view::print_message(
+            "there are no cluster-wide resources; to add one, run `stratavore cluster resources NAME=N`",
+        );
     }
     OK
 }

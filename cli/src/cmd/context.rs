@@ -11,7 +11,7 @@ use stratavore_settings::context::{Context, Contexts};
 use super::OK;
 use crate::app::App;
 use crate::complete;
-use crate::context::{contexts_failure, contexts_file, read_single};
+use crate::context::{context_error_to_failure, contexts_file, read_context_from_file};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::style::GOOD;
@@ -28,7 +28,7 @@ pub(crate) enum ContextCommand {
     /// Show the contexts.
     #[command(after_help = "Example:\n  stratavore context list")]
     List,
-    /// Make a context the current one.
+    /// Select the context that later commands use.
     #[command(after_help = "Example:\n  stratavore context use local")]
     Use {
         #[arg(add = complete::contexts())]
@@ -48,7 +48,7 @@ pub(crate) enum ContextCommand {
         /// Replace a context of that name.
         #[arg(long)]
         replace: bool,
-        /// Do not make it the current one.
+        /// Do not make the imported context the current one.
         #[arg(long)]
         keep_current: bool,
     },
@@ -74,10 +74,11 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
         None | Some(ContextCommand::List) => list(app, &file)?,
         Some(ContextCommand::Use { name }) => {
             Contexts::edit(&file, |contexts| contexts.use_context(&name))
-                .map_err(|error| contexts_failure(&error))?;
+                .map_err(|error| context_error_to_failure(&error))?;
             view::print_message(&format!("{name} is the current context"));
         }
         Some(ContextCommand::Ca) => {
+            // The target holds the context that this command uses.
             let ca = &app.target()?.context.ca;
             match app.output() {
                 crate::args::Output::Table => view::print(ca)?,
@@ -87,7 +88,7 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
             }
         }
         Some(ContextCommand::Add { name, from, replace, keep_current }) => {
-            let context = read_single(&from)?;
+            let context = read_context_from_file(&from)?;
             let make_current = !keep_current;
             add(&file, &name, context, replace, make_current)?;
             view::print_message(&format!("added context {name}"));
@@ -97,7 +98,7 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
 }
 
 fn list(app: &App, file: &Path) -> Result<()> {
-    let contexts = Contexts::load(file).map_err(|error| contexts_failure(&error))?;
+    let contexts = Contexts::load(file).map_err(|error| context_error_to_failure(&error))?;
     let current = contexts.current_context.clone();
     let items: Vec<ContextJson> = contexts
         .contexts
@@ -114,12 +115,12 @@ fn list(app: &App, file: &Path) -> Result<()> {
     for item in &items {
         let mark = if item.current { Cell::styled(GOOD, "*") } else { "".into() };
         let (name, cluster) = (item.name.as_str().into(), item.cluster_id.as_str().into());
-        table.row(vec![mark, name, cluster, item.user.as_str().into(), item.endpoints.join(",").into()]);
+        table.add_row(vec![mark, name, cluster, item.user.as_str().into(), item.endpoints.join(",").into()]);
     }
     if items.is_empty() {
-        view::print_message("no contexts yet; next: stratavore up, or stratavore login");
+        view::print_message("there are no contexts yet; run `stratavore up` or `stratavore login`");
     }
-    view::list(app.output(), "ContextList", items, || table)
+    view::print_list(app.output(), "ContextList", items, || table)
 }
 
 /// Adds a context to the contexts file.
@@ -138,10 +139,10 @@ pub(crate) fn add(
         exists = contexts.contexts.contains_key(name);
         if exists && !replace { Ok(()) } else { contexts.put(name, context, make_current) }
     })
-    .map_err(|error| contexts_failure(&error))?;
+    .map_err(|error| context_error_to_failure(&error))?;
     if exists && !replace {
         return Err(Failure::new(Exit::Conflict, format!("there is a context {name} already"))
-            .cause("a context holds a private key and is not overwritten unasked")
+            .cause("a context holds a private key, so it is overwritten only on request")
             .next("choose another name, or repeat with --replace"));
     }
     Ok(())
@@ -151,7 +152,12 @@ pub(crate) fn add(
 mod tests {
     use super::*;
 
-    fn sample(user: &str) -> Context {
+    const REPLACE: bool = true;
+    const NO_REPLACE: bool = false;
+    const MAKE_CURRENT: bool = true;
+    const KEEP_CURRENT: bool = false;
+
+    fn context_for_user(user: &str) -> Context {
         Context {
             cluster_id: "0123456789abcdef".to_owned(),
             user: user.to_owned(),
@@ -166,10 +172,13 @@ mod tests {
     fn a_context_is_overwritten_only_with_replace() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("contexts.yaml");
-        add(&file, "a", sample("x"), false, false).unwrap();
-        assert_eq!(add(&file, "a", sample("y"), false, true).unwrap_err().exit(), Exit::Conflict);
+        add(&file, "a", context_for_user("x"), NO_REPLACE, KEEP_CURRENT).unwrap();
+        assert_eq!(
+            add(&file, "a", context_for_user("y"), NO_REPLACE, MAKE_CURRENT).unwrap_err().exit_status(),
+            Exit::Conflict
+        );
         assert_eq!(Contexts::load(&file).unwrap().contexts["a"].user, "x");
-        add(&file, "a", sample("y"), true, true).unwrap();
+        add(&file, "a", context_for_user("y"), REPLACE, MAKE_CURRENT).unwrap();
         assert_eq!(Contexts::load(&file).unwrap().contexts["a"].user, "y");
     }
 
@@ -177,7 +186,13 @@ mod tests {
     fn bad_names_and_missing_files_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("contexts.yaml");
-        assert_eq!(add(&file, "A b", sample("x"), false, true).unwrap_err().exit(), Exit::Usage);
-        assert_eq!(read_single(&dir.path().join("none")).unwrap_err().exit(), Exit::NotFound);
+        assert_eq!(
+            add(&file, "A b", context_for_user("x"), NO_REPLACE, MAKE_CURRENT).unwrap_err().exit_status(),
+            Exit::Usage
+        );
+        assert_eq!(
+            read_context_from_file(&dir.path().join("none")).unwrap_err().exit_status(),
+            Exit::NotFound
+        );
     }
 }

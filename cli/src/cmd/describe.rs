@@ -1,5 +1,5 @@
-//! The `describe` command, which prints the details and recent events of one runner. Other commands use [`get`] to look up a
-//! runner.
+//! The `describe` command, which prints the details and recent events of one runner (a program that the cluster runs). Other
+//! commands use [`fetch_runner`] to look up a runner.
 
 use std::process::ExitCode;
 
@@ -12,7 +12,7 @@ use crate::complete;
 use crate::errors::Result;
 use crate::view;
 
-// The argument of the commands that take only a runner. This is no doc comment, because clap would use it as their help text.
+// The argument of the commands that take only a runner. A doc comment here would replace their help text in clap.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct RunnerArg {
     /// Name, id or unique id prefix.
@@ -25,16 +25,16 @@ pub(crate) struct RunnerArg {
 /// # Errors
 /// Fails when the runner is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
-    let answer = get(app, &args.runner).await?;
+    let answer = fetch_runner(app, &args.runner).await?;
     view::runner::print_detail(app.output(), &answer.runner.unwrap_or_default(), &answer.events)?;
     OK
 }
 
-/// Asks for one runner by name, id or unique id prefix.
+/// Fetches one runner by name, id or unique id prefix.
 ///
 /// # Errors
 /// Fails in the same cases as [`run`].
-pub(crate) async fn get(app: &App, runner: &str) -> Result<GetRunnerResponse> {
+pub(crate) async fn fetch_runner(app: &App, runner: &str) -> Result<GetRunnerResponse> {
     app.client()?
         .read(&format!("find runner {runner}"), async |channel| {
             let request = GetRunnerRequest { runner: runner.to_owned(), read: None };

@@ -1,27 +1,29 @@
-//! The `doctor` command. It checks this machine, the user's context (saved login), each node address, and the cluster with its
-//! hosts, and suggests a next step for every problem.
+//! The `doctor` command. It checks this machine, the user's *context* (the saved addresses and credentials for a cluster), each
+//! node address, and the cluster with its hosts. It suggests a next step for every problem.
+//!
+//! The *host agent* is the daemon on each host. It starts *runners*, the commands that the cluster runs there.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 
 use super::{OK, status};
 use crate::app::App;
 use crate::args::Output;
-use crate::check::{Check, CheckStatus};
+use crate::check::{Check, CheckVerdict};
 use crate::client::{Client, Dialer};
 use crate::context::Target;
 use crate::errors::{Exit, Failure, Result};
 
-use crate::read;
+use crate::cluster_reads;
 use crate::view;
 use crate::view::json::{self, List};
 use crate::view::style::{BAD, CAUTION, GOOD, QUIET};
-use crate::view::table::{Cell, Table, stdout_columns};
+use crate::view::table::{Cell, Table, stdout_width};
 
-/// An endpoint that does not answer within this is reported as unresponsive.
+/// An endpoint (node address) that does not answer within this time is reported as unresponsive.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A certificate that expires in fewer days than this gets a warning.
@@ -34,12 +36,12 @@ const CERTIFICATE_DAYS_MIN: u64 = 14;
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let mut checks = Vec::new();
     #[cfg(target_os = "linux")]
-    checks.extend(crate::local::machine::checks());
+    checks.extend(crate::local::machine_checks::checks());
     // The target is the context that this command uses.
     match app.target() {
         Err(failure) => {
-            let why = cause_of(&failure);
-            checks.push(Check::fail("context", why, "stratavore up, or stratavore login"));
+            let cause = cause_of(&failure);
+            checks.push(Check::fail("context", cause, "run `stratavore up` or `stratavore login`"));
         }
         Ok(target) => {
             checks.push(Check::ok("context", format!("{} ({})", target.name, target.file.display())));
@@ -48,10 +50,10 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
             checks.extend(check_cluster(app).await);
         }
     }
-    let failed = checks.iter().any(|check| check.verdict == CheckStatus::Fail);
+    let failed = checks.iter().any(|check| check.verdict == CheckVerdict::Fail);
     match app.output() {
         Output::Json => json::print(&List::new("CheckList", checks))?,
-        Output::Table => view::print(&table(&checks))?,
+        Output::Table => view::print(&render_table(&checks))?,
     }
     if failed { Ok(Exit::Generic.into()) } else { OK }
 }
@@ -61,122 +63,133 @@ fn cause_of(failure: &Failure) -> String {
     failure.render().lines().nth(1).unwrap_or_default().replace("cause: ", "")
 }
 
-fn table(checks: &[Check]) -> String {
-    let mut table = Table::new(&["", "CHECK", "FOUND"]).wrapping();
+fn render_table(checks: &[Check]) -> String {
+    let mut table = Table::new(&["", "CHECK", "FOUND"]).wrap_last_column();
     for check in checks {
-        let mark = match check.verdict {
-            CheckStatus::Ok => Cell::styled(GOOD, "ok"),
-            CheckStatus::Warn => Cell::styled(CAUTION, "warn"),
-            CheckStatus::Fail => Cell::styled(BAD, "FAIL"),
+        let verdict = match check.verdict {
+            CheckVerdict::Ok => Cell::styled(GOOD, "ok"),
+            CheckVerdict::Warn => Cell::styled(CAUTION, "warn"),
+            CheckVerdict::Fail => Cell::styled(BAD, "FAIL"),
         };
-        table.row(vec![mark, check.name.as_str().into(), check.detail.as_str().into()]);
+        table.add_row(vec![verdict, check.name.as_str().into(), check.detail.as_str().into()]);
         if let Some(next) = &check.next {
-            let next = crate::program::adapt_suggestions(&format!("next: {next}"));
-            table.row(vec!["".into(), "".into(), Cell::styled(QUIET, next)]);
+            let next = crate::suggested_commands::adapt_suggestions(&format!("next: {next}"));
+            table.add_row(vec!["".into(), "".into(), Cell::styled(QUIET, next)]);
         }
     }
-    table.render(stdout_columns())
+    table.render(stdout_width())
 }
 
 /// Checks that the user's certificate can be read and is valid.
 fn check_identity(target: &Target) -> Vec<Check> {
-    let renew = "ask for a token (stratavore token create --role user), then stratavore login --replace";
+    let renewal_advice =
+        "get a join token (`stratavore token create --role user`), then run `stratavore login --replace`";
     let credentials = match target.credentials() {
         Ok(credentials) => credentials,
         Err(failure) => {
-            let why = cause_of(&failure);
-            return vec![Check::fail("identity", why, renew)];
+            let cause = cause_of(&failure);
+            return vec![Check::fail("identity", cause, renewal_advice)];
         }
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let who = credentials.identity().to_string();
+    let identity = credentials.identity().to_string();
     vec![match credentials.validity() {
         Ok(validity) if now > validity.not_after_unix_s => Check::warn(
             "identity",
-            format!("{who}: the certificate expired; the next command that reaches the cluster renews it"),
-            format!("if it does not: {renew}"),
+            format!(
+                "{identity}: the certificate expired; the next command that reaches the cluster renews it"
+            ),
+            format!("if the renewal fails, {renewal_advice}"),
         ),
         Ok(validity) if now < validity.not_before_unix_s => Check::warn(
             "identity",
-            format!("{who}: the certificate is not valid yet, so this machine's clock is behind"),
+            format!("{identity}: the certificate is not valid yet, so this machine's clock is behind"),
             "set the clock",
         ),
         Ok(validity) => {
             let days = (validity.not_after_unix_s - now) / 86_400;
-            let text = format!("{who}, valid for {days} more days");
+            let text = format!("{identity}, valid for {days} more days");
             if days < CERTIFICATE_DAYS_MIN {
-                Check::warn("identity", text, renew)
+                Check::warn("identity", text, renewal_advice)
             } else {
                 Check::ok("identity", text)
             }
         }
-        Err(error) => Check::fail("identity", chain(&error), renew),
+        Err(error) => Check::fail("identity", format_error_chain(&error), renewal_advice),
     }]
 }
 
-/// Checks each endpoint (node address) separately, so that one dead node among running ones is noticed.
+/// Checks each endpoint separately, so that one dead node among running ones is noticed.
 async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
     let mut checks = Vec::new();
     let Ok(credentials) = target.credentials() else { return checks };
     let Ok(tls) = stratavore_certs::tls::grpc_client(&credentials) else { return checks };
     for endpoint in &target.endpoints {
         let name = format!("endpoint {endpoint}");
-        let begin = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let dialer = Dialer::new(vec![endpoint.clone()], std::sync::Arc::clone(&tls));
         let client = Client::new(dialer, Some(ENDPOINT_TIMEOUT), app.globals.debug);
         // A stale read is answered by that node alone, without a quorum.
-        let stale = true;
-        let result = read::status(&client, stale, ENDPOINT_TIMEOUT).await;
+        let allow_stale = true;
+        let result = cluster_reads::fetch_status(&client, allow_stale, ENDPOINT_TIMEOUT).await;
         checks.push(match result {
             Ok(answer) => {
-                let ms = begin.elapsed().as_secs_f64() * 1000.0;
+                let ms = started_at.elapsed().as_secs_f64() * 1000.0;
                 Check::ok(
                     name,
-                    format!("node {} replied to {} in {ms:.1} ms", answer.answered_by, answer.whoami),
+                    format!(
+                        "node {} replied in {ms:.1} ms, and knows you as {}",
+                        answer.answered_by, answer.whoami
+                    ),
                 )
             }
             Err(failure) => {
-                let why = cause_of(&failure);
-                Check::fail(name, why, "start that node, or correct the address (stratavore context list)")
+                let cause = cause_of(&failure);
+                let next =
+                    "start that node, or correct the address (run `stratavore context list` to see it)";
+                Check::fail(name, cause, next)
             }
         });
     }
     checks
 }
 
+/// Checks the nodes, the cluster's alarms and the hosts. Returns no checks if the cluster's status cannot be fetched, since
+/// [`check_endpoints`] already reports the nodes that do not answer.
 async fn check_cluster(app: &App) -> Vec<Check> {
-    let stale = false;
-    let Ok(status) = status::get(app, stale).await else { return Vec::new() };
+    let allow_stale = false;
+    let Ok(status) = status::fetch(app, allow_stale).await else { return Vec::new() };
     let mut checks = vec![check_control_plane(&status)];
     checks.extend(
         status
             .alarms
             .iter()
-            .map(|alarm| Check::warn("alarm", alarm.clone(), "stratavore events --type system.alert")),
+            .map(|alarm| Check::warn("alarm", alarm.clone(), "run `stratavore events --type system.alert`")),
     );
     if status.nodes.iter().filter(|node| node.voter).count() == 1 {
         checks.push(Check::ok(
             "store",
-            "one voter: conversations and checkpoints have one copy, unless sessions.archive is set",
+            "only one voting node: the sessions' conversations and files exist in only one copy, unless sessions.archive is set",
         ));
     }
     if status.hosts.is_empty() {
-        checks.push(Check::warn("hosts", "none has joined", "stratavore token create --role host"));
+        checks.push(Check::warn("hosts", "no host has joined", "run `stratavore token create --role host`"));
     }
     checks.extend(status.hosts.iter().flat_map(check_host));
     checks.extend(check_isolation(&status.hosts));
     checks
 }
 
-/// Checks that the nodes have a quorum and are all reachable.
+/// Checks that the *control plane*, the nodes that run Raft, has a quorum and that all its nodes are reachable.
 fn check_control_plane(status: &GetStatusResponse) -> Check {
     let nodes = status.nodes.len();
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
     let text = format!(
-        "{reachable} of {nodes} node{} reachable, history {}, up {}",
+        "{reachable} of {nodes} node{} reachable, event history: {}, up {}",
         if nodes == 1 { "" } else { "s" },
+        // Where past events are stored: `embedded` or `postgres`.
         status.history,
-        view::cluster::uptime(status)
+        view::cluster::format_uptime(status)
     );
     if !status.quorum {
         return Check::fail("control plane", format!("no quorum: {text}"), "start the missing nodes");
@@ -187,15 +200,20 @@ fn check_control_plane(status: &GetStatusResponse) -> Check {
     Check::ok("control plane", text)
 }
 
-/// Checks a host's state and memory, and warns of each feature that it lacks.
+/// Checks a host's state and memory, and warns of each feature that it lacks. A host's *slots* are its capacity; by default each
+/// runner uses one.
 fn check_host(host: &Host) -> Vec<Check> {
     let name = format!("host {}", host.name);
     match host.state() {
         HostState::Ready => {}
         HostState::Removed | HostState::Unspecified => return Vec::new(),
         state => {
-            let word = view::host::state_word(state);
-            return vec![Check::fail(name, word, "start its agent: stratavore-agent run --data-dir DIR")];
+            let state_name = view::host::state_name(state);
+            return vec![Check::fail(
+                name,
+                state_name,
+                "on that host, run `stratavore-agent run --data-dir DIR`",
+            )];
         }
     }
     let mut checks = vec![Check::ok(
@@ -208,9 +226,16 @@ fn check_host(host: &Host) -> Vec<Check> {
         ),
     )];
     if host.memory_pressure {
-        let memory = view::host::memory(host);
-        let found = format!("is short of memory ({memory} in all): it takes nothing new, and parks sessions");
-        checks.push(Check::warn(&name, found, "end something there, or launch with --memory"));
+        let total_memory = view::host::format_memory(host);
+        let detail = format!(
+            "is short of memory ({total_memory} is its total RAM): it takes no new runners, and stops sessions so that they \
+             can resume later"
+        );
+        checks.push(Check::warn(
+            &name,
+            detail,
+            "stop a runner on that host, or launch runners with a --memory limit",
+        ));
     }
     checks.extend(
         missing_features(host).into_iter().map(|(consequence, next)| Check::warn(&name, consequence, next)),
@@ -218,17 +243,17 @@ fn check_host(host: &Host) -> Vec<Check> {
     checks
 }
 
-// Two of the results of `isolation_support`.
-const ONLY_USER: &str = "user, for every runner";
+// The results of `isolation_support` that `check_isolation` looks for.
+const ONLY_USER: &str = "user (enforced for every runner)";
 const ONLY_PROCESS: &str = "process only";
 
-/// Describes the kinds of isolation that a host supports. With `process`, a runner runs as the agent's Unix user. With `user`,
-/// it runs under a separate Unix account for the person who launched it.
+/// Describes the kinds of isolation that a host supports. With `process`, a runner runs as the host agent's Unix user. With
+/// `user`, it runs under a separate Unix account for the person who launched it.
 fn isolation_support(host: &Host) -> &'static str {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
     match (has("isolation:user"), has("isolation:always")) {
         (false, _) => ONLY_PROCESS,
-        (true, false) => "user, or process as root",
+        (true, false) => "user, or process (which runs as root)",
         (true, true) => ONLY_USER,
     }
 }
@@ -238,46 +263,41 @@ fn check_isolation(hosts: &[Host]) -> Option<Check> {
     let offered: Vec<_> =
         hosts.iter().filter(|host| host.state() == HostState::Ready).map(isolation_support).collect();
     let next = if offered.contains(&ONLY_PROCESS) {
-        "to keep colleagues apart, install hosts by `make install ISOLATION=user`"
+        "to isolate users from each other, run `make install ISOLATION=user` on the hosts"
     } else {
-        "to keep colleagues apart, set agent.isolation to user on the hosts"
+        "to isolate users from each other, set agent.isolation to user on the hosts"
     };
-    let risk = "with --isolation process a runner is its agent's user: it can read the files and variables of all runners of its \
-                host, and the keys of the host and of the model proxy";
+    let risk = "with --isolation process, a runner runs as the host agent's Unix user: it can read the files and environment \
+                variables of all runners on its host. It can also read the keys of the host and of the proxy that forwards \
+                the host's model requests";
     offered
         .iter()
         .any(|offer| *offer != ONLY_USER)
         .then(|| Check { next: Some(next.into()), ..Check::ok("isolation", risk) })
 }
 
-/// Each entry has a feature that agents report, the consequence of its absence, and how to get it.
-const FEATURES: [(&str, &str, &str); 3] = [
-    (
-        "limit-memory",
-        "cannot enforce --memory",
-        "run the agent as root, or by the units of `make install`, on cgroup v2",
-    ),
-    (
-        "limit-cpu",
-        "cannot enforce --cpu",
-        "run the agent as root, or by the units of `make install`, on cgroup v2",
-    ),
-    (
-        "limit-pids",
-        "cannot limit the number of processes",
-        "run the agent as root, or by the units of `make install`, on cgroup v2",
-    ),
+/// Each entry has a feature that host agents report, the consequence of its absence, and how to get the feature.
+const LIMIT_FEATURES: [(&str, &str, &str); 3] = [
+    ("limit-memory", "cannot enforce --memory", LIMITS_ADVICE),
+    ("limit-cpu", "cannot enforce --cpu", LIMITS_ADVICE),
+    ("limit-pids", "cannot limit the number of processes", LIMITS_ADVICE),
 ];
+const LIMITS_ADVICE: &str =
+    "use cgroup v2, and run the host agent as root or with the systemd units from `make install`";
 
 /// For each feature that the host lacks, the consequence and how to get the feature.
 fn missing_features(host: &Host) -> Vec<(String, String)> {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
     let mut missing_features = Vec::new();
     if !has("cgroup2") && !has("pidns") {
-        let why = "has neither cgroup v2 nor PID namespaces: a runner's processes are found by scanning, and some may escape (fence=weak)";
-        missing_features.push((why.to_owned(), "run the agent as root, or allow user namespaces".to_owned()));
+        let consequence = "has neither cgroup v2 nor PID namespaces: to stop a runner, the host agent must search for its \
+                           processes, and might miss some (shown as fence=weak)";
+        missing_features.push((
+            consequence.to_owned(),
+            "run the host agent as root, or allow user namespaces".to_owned(),
+        ));
     }
-    for (feature, consequence, next) in FEATURES {
+    for (feature, consequence, next) in LIMIT_FEATURES {
         if !has(feature) {
             missing_features.push((consequence.to_owned(), next.to_owned()));
         }
@@ -290,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_as_json() {
+    fn a_check_serializes_to_json() {
         let check = Check::warn("host a", "cannot enforce --memory", "do x");
         assert_eq!(
             serde_json::to_string(&check).unwrap(),
@@ -300,12 +320,12 @@ mod tests {
 
     #[test]
     fn each_missing_host_feature_gets_a_warning() {
-        let bare = Host { state: HostState::Ready.into(), ..Default::default() };
-        assert_eq!(check_host(&bare).len(), 5);
-        let full =
+        let featureless = Host { state: HostState::Ready.into(), ..Default::default() };
+        assert_eq!(check_host(&featureless).len(), 5);
+        let all_features =
             ["cgroup2", "pidns", "limit-memory", "limit-cpu", "limit-pids"].map(str::to_owned).to_vec();
-        assert_eq!(check_host(&Host { features: full, ..bare.clone() }).len(), 1);
-        let gone = Host { state: HostState::Unreachable.into(), ..bare };
-        assert_eq!(check_host(&gone)[0].verdict, CheckStatus::Fail);
+        assert_eq!(check_host(&Host { features: all_features, ..featureless.clone() }).len(), 1);
+        let unreachable = Host { state: HostState::Unreachable.into(), ..featureless };
+        assert_eq!(check_host(&unreachable)[0].verdict, CheckVerdict::Fail);
     }
 }

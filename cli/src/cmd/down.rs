@@ -1,4 +1,5 @@
-//! The `down` command, which stops the cluster that `up` started on this machine, with all its runners.
+//! The `down` command. It stops the local cluster that `stratavore up` started on this machine, including the user commands that
+//! the cluster is running.
 
 use std::process::ExitCode;
 
@@ -6,17 +7,18 @@ use super::OK;
 use crate::app::App;
 use crate::args::DownArgs;
 use crate::errors::Result;
-use crate::local::record::Record;
+use crate::local::record::LocalClusterRecord;
 use crate::local::{Layout, stop};
 use crate::view;
 
-/// Stops the local cluster. With `--purge` it also deletes the cluster's data and the saved login to it.
+/// Stops the local cluster. With `--purge` it also deletes the cluster's data and its *context*, the saved login to it.
 ///
 /// # Errors
 /// Fails when a process cannot be stopped or a file cannot be removed.
 pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
-    // The layout holds the paths of the cluster's files. The record, `processes.json`, lists its processes.
-    let layout = Layout::of_user()?;
+    // `Layout` gives the paths of the local cluster's files. `LocalClusterRecord` is the contents of one of them,
+    // `processes.json`, which lists the cluster's processes.
+    let layout = Layout::for_current_user()?;
     if !layout.root().exists() {
         if args.purge {
             stop::purge(&app.globals, &layout)?;
@@ -25,9 +27,10 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
         return OK;
     }
     let lock = layout.lock()?;
-    match Record::load(&layout) {
+    match LocalClusterRecord::load(&layout) {
         Ok(Some(mut record)) => {
-            // `stop_all` spares a supervisor with this pid. No process has pid 0, so none is spared.
+            // `stop_all` also stops the supervisor (the process that restarts the others), unless the supervisor has this pid. No
+            // process has pid 0, so nothing is spared.
             let spared_pid = 0;
             stop::stop_all(&app.globals, &layout, &mut record, spared_pid).await?;
             view::print_message("the local cluster is down");
@@ -39,7 +42,7 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
     }
     if args.purge {
         stop::purge(&app.globals, &layout)?;
-        view::print_message("its data and its context are removed");
+        view::print_message("the local cluster's data and its context (the saved login) have been removed");
     }
     drop(lock);
     OK

@@ -1,4 +1,5 @@
-//! `launch --dry-run`: asks the cluster where each runner would start, or why it would wait, without launching anything.
+//! Implements `launch --dry-run`. A launch creates *runners*, the commands that the cluster runs on its hosts. The dry run asks
+//! the cluster where each runner would start, or why it would wait, without launching anything.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -13,13 +14,13 @@ use crate::args::Output;
 use crate::errors::Result;
 use crate::view::json::{self, Object, non_empty};
 use crate::view::style::{CAUTION, GOOD};
-use crate::view::table::{Cell, Table, stdout_columns};
-use crate::{client, filter, program, read, session, view};
+use crate::view::table::{Cell, Table, stdout_width};
+use crate::{client, cluster_reads, filter, session, suggested_commands, view};
 
 #[derive(Debug, Serialize)]
 struct PreviewJson {
     runners: Vec<RunnerJson>,
-    /// Whether each host could take the first runner that would wait.
+    /// For each host, whether it could run the first of the waiting runners.
     hosts: Vec<explain::VerdictJson>,
 }
 
@@ -29,71 +30,79 @@ struct RunnerJson {
     project: String,
     /// `None` if the runner would wait.
     host: Option<String>,
-    /// Why it would wait. Only the first waiting runner of each launch has this.
+    /// Why the runner would wait. This is set only for the first waiting runner of each launch.
     summary: Option<String>,
+    /// What the user can do so that the runner fits on a host.
     advice: Option<String>,
 }
 
-/// Reports what the launches would do. A launch that the cluster would refuse fails as it would without `--dry-run`.
-pub(super) async fn run(app: &App, all_args: &[LaunchArgs]) -> Result<ExitCode> {
+/// Reports what the launches would do; `launch_args` has one element for each launch. If the cluster would refuse a launch, this
+/// returns the same error as a real launch.
+pub(super) async fn run(app: &App, launch_args: &[LaunchArgs]) -> Result<ExitCode> {
     let (mut launches, mut new_projects) = (Vec::new(), BTreeMap::new());
-    for args in all_args {
-        // A real launch with `--from DIR` creates its project if that is missing, so the preview must assume the project too.
+    for args in launch_args {
+        // A real launch with `--from DIR` creates its project if the project does not exist. The preview must therefore treat
+        // that project as if it had been created.
         if let Some(from) = &args.session.from
-            && read::project_for_launch(app, &args.project).await?.is_none()
+            && cluster_reads::fetch_project_for_launch(app, &args.project).await?.is_none()
         {
-            let create = CreateProjectRequest {
+            let new_project = CreateProjectRequest {
                 name: args.project.clone(),
-                path: session::tree::uploadable_directory(from)?.to_string_lossy().into(),
+                path: session::tree::check_uploadable_directory(from)?.to_string_lossy().into(),
                 max_runners: args.count.max(new::DEFAULT_MAX_RUNNERS),
                 ..Default::default()
             };
-            new_projects.entry(&args.project).or_insert(create);
+            new_projects.entry(&args.project).or_insert(new_project);
         }
-        launches.push(Box::pin(launch::request(app, args)).await?);
+        launches.push(Box::pin(launch::build_request(app, args)).await?);
     }
     let request = PreviewLaunchRequest { launches, creates: new_projects.into_values().collect() };
     let call = async |channel| client::runners(channel).preview_launch(request.clone()).await;
-    let answer = Box::pin(app.client()?.read("try the launch", call)).await?;
+    let preview = Box::pin(app.client()?.read("preview the launch", call)).await?;
     match app.output() {
-        Output::Json => json::print(&Object::new("LaunchPreview", as_json(&answer)))?,
+        Output::Json => json::print(&Object::new("LaunchPreview", preview_to_json(&preview)))?,
         Output::Table => {
-            view::print(&text(&answer))?;
+            view::print(&format_preview(&preview))?;
             view::print_message("dry run: nothing was launched");
         }
     }
     OK
 }
 
-fn as_json(answer: &PreviewLaunchResponse) -> PreviewJson {
-    let runners = answer.runners.iter().map(|runner| RunnerJson {
+fn preview_to_json(preview: &PreviewLaunchResponse) -> PreviewJson {
+    let runners = preview.runners.iter().map(|runner| RunnerJson {
         name: runner.name.clone(),
         project: runner.project.clone(),
         host: non_empty(&runner.host),
         summary: non_empty(&runner.summary),
         advice: non_empty(&runner.advice),
     });
-    PreviewJson { runners: runners.collect(), hosts: explain::verdicts(&answer.hosts) }
+    PreviewJson { runners: runners.collect(), hosts: explain::verdicts_to_json(&preview.hosts) }
 }
 
-fn text(answer: &PreviewLaunchResponse) -> String {
+fn format_preview(preview: &PreviewLaunchResponse) -> String {
     let mut table = Table::new(&["RUNNER", "PROJECT", "WOULD"]);
-    for runner in &answer.runners {
+    for runner in &preview.runners {
         let outcome = match runner.host.as_str() {
             "" => Cell::styled(CAUTION, "wait"),
             host => Cell::styled(GOOD, format!("start on {host}")),
         };
-        table.row(vec![runner.name.as_str().into(), runner.project.as_str().into(), outcome]);
+        table.add_row(vec![runner.name.as_str().into(), runner.project.as_str().into(), outcome]);
     }
-    // The hosts' verdicts concern the first runner that would wait, so `take` prints them only once.
-    let (mut text, mut hosts) = (table.render(stdout_columns()), answer.hosts.as_slice());
-    for runner in answer.runners.iter().filter(|runner| !runner.summary.is_empty()) {
-        let why = filter::one_line(&format!(
+    // `preview.hosts` says whether each host could run the first waiting runner. `mem::take` empties the slice, so the hosts are
+    // printed only for that runner.
+    let (mut text, mut hosts) = (table.render(stdout_width()), preview.hosts.as_slice());
+    // `summary` says why a runner would wait. Only the first waiting runner of each launch has one.
+    for runner in preview.runners.iter().filter(|runner| !runner.summary.is_empty()) {
+        let reason_line = filter::one_line(&format!(
             "{} would wait: {}",
             runner.name,
-            program::adapt_suggestions(&runner.summary)
+            suggested_commands::adapt_suggestions(&runner.summary)
         ));
-        text.push_str(&format!("\n{why}\n{}", explain::details(&runner.advice, std::mem::take(&mut hosts))));
+        text.push_str(&format!(
+            "\n{reason_line}\n{}",
+            explain::format_details(&runner.advice, std::mem::take(&mut hosts))
+        ));
     }
     text
 }

@@ -1,8 +1,8 @@
 //! The `events` command, which prints the cluster's events and follows new ones. When the stream is lost, it resumes after the
 //! last event that it printed.
 //!
-//! An event id is `INCARNATION.INDEX.ORDINAL`. The incarnation is a number that each restore from a backup raises. The index is
-//! that of the Raft log entry, and the ordinal is the event's position within that entry.
+//! An event id is `INCARNATION.INDEX.ORDINAL`. The incarnation is a number that goes up each time the cluster is restored from a
+//! backup. The index is that of the Raft log entry, and the ordinal is the event's position within that entry.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -27,8 +27,8 @@ pub(crate) struct EventsArgs {
     /// Has no effect: following new events is the default.
     #[arg(value_name = "subscribe", value_parser = ["subscribe"], hide_possible_values = true)]
     pub(crate) subscribe: Option<String>,
-    /// Start after this event (1.42.0), or after all events of a log index (42).
-    #[arg(long, value_name = "ID|INDEX", value_parser = value::event_position)]
+    /// Start after the event with this id (1.42.0), or after all events of this Raft log index (42).
+    #[arg(long, value_name = "ID|INDEX", value_parser = value::parse_event_position)]
     pub(crate) since: Option<EventPosition>,
     /// Print the existing events and exit.
     #[arg(long)]
@@ -36,35 +36,39 @@ pub(crate) struct EventsArgs {
     /// Only events of this project.
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Only these: a type (runner.started), a prefix (runner.*), alerts, or a pattern of routing keys (runner.*.web).
+    /// Only matching events. Give a type (runner.started), a prefix (runner.*), the word `alerts`, or a pattern for the type
+    /// followed by the project or host (runner.*.web selects the runner events of project web).
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
     pub(crate) types: Vec<String>,
 }
 
-/// Prints events until interrupted, or until there are no more.
+/// Prints events until interrupted, or, with `--no-follow`, until all existing events are printed.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
-    let mut after = start_position(app, &args).await?;
-    // An empty name lists all projects. The answering node's own state is good enough for a warning.
-    let (any_name, stale) = ("", true);
-    // An unknown project is only a warning, because a user may subscribe before creating the project.
+    let mut resume_after = start_position(app, &args).await?;
+    // An empty name lists all projects. The list is used only for a warning, so a possibly outdated answer is good enough.
+    let (any_name, allow_stale) = ("", true);
+    // An unknown project is only a warning, because a user might subscribe before creating the project.
     if let Some(name) = &args.project
-        && crate::read::projects(app, any_name, stale).await?.iter().all(|project| project.name != *name)
+        && crate::cluster_reads::fetch_projects(app, any_name, allow_stale)
+            .await?
+            .iter()
+            .all(|project| project.name != *name)
     {
         view::print_message(&format!(
-            "there is no project {name:?} at present; stratavore projects lists them"
+            "there is no project {name:?} at present; run `stratavore projects` to list the projects"
         ));
     }
-    // A lost stream is retried for longer than the first one.
+    // The client keeps trying for longer when it reopens a lost stream than when it opens the stream for the first time.
     let mut is_reopening = false;
     loop {
         let mut stream = app
             .client()?
-            .open("subscribe to events", is_reopening, async |channel| {
+            .open_stream("subscribe to events", is_reopening, async |channel| {
                 let request = SubscribeEventsRequest {
-                    after,
+                    after: resume_after,
                     follow: !args.no_follow,
                     project: args.project.clone().unwrap_or_default(),
                     types: args.types.clone(),
@@ -73,15 +77,16 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
             })
             .await?;
         is_reopening = true;
-        let status = loop {
+        let stream_error = loop {
             match stream.message().await {
-                Ok(Some(answer)) => after = print(app, answer)?.or(after),
+                Ok(Some(response)) => resume_after = print_response(app, response)?.or(resume_after),
                 Ok(None) if args.no_follow => return OK,
                 Ok(None) => break tonic::Status::unavailable("the node ended the stream"),
                 Err(status) => break status,
             }
         };
-        match app.client()?.classify_error(status) {
+        // Reopen the stream after a connection problem, or if the node (the server) is unavailable. Other errors end the command.
+        match app.client()?.classify_error(stream_error) {
             AttemptError::Refused(status) if status.code() != tonic::Code::Unavailable => {
                 return Err(Failure::from_status(&status, "subscribe to events"));
             }
@@ -91,21 +96,23 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     }
 }
 
-/// Returns the event after which the output starts. "From now" is resolved to a fixed position, so that no event is missed if the
-/// stream is lost before its first event.
+/// Returns the event after which the output starts, or `None` to start at the oldest event. When following without `--since`, the
+/// output starts now. "Now" is resolved to a fixed position, so that no event is missed if the stream is lost before its first
+/// event.
 async fn start_position(app: &App, args: &EventsArgs) -> Result<Option<EventId>> {
-    let stale = false;
+    let allow_stale = false;
+    // The ordinal `u32::MAX` stands for the position after all events of a log entry.
     match args.since {
         Some(EventPosition::Event { incarnation, index, ordinal }) => {
             Ok(Some(EventId { incarnation, index, ordinal }))
         }
         Some(EventPosition::Index(index)) => {
-            let incarnation = status::get(app, stale).await?.incarnation;
+            let incarnation = status::fetch(app, allow_stale).await?.incarnation;
             Ok(Some(EventId { incarnation, index, ordinal: u32::MAX }))
         }
         None if args.no_follow => Ok(None),
         None => {
-            let status = status::get(app, stale).await?;
+            let status = status::fetch(app, allow_stale).await?;
             let index = status.info.unwrap_or_default().applied_index;
             Ok(Some(EventId { incarnation: status.incarnation, index, ordinal: u32::MAX }))
         }
@@ -113,13 +120,18 @@ async fn start_position(app: &App, args: &EventsArgs) -> Result<Option<EventId>>
 }
 
 /// Prints one response, and returns the position from which to resume after it.
-fn print(app: &App, answer: SubscribeEventsResponse) -> Result<Option<EventId>> {
-    if let Some(gap) = answer.gap {
-        let text = |id: Option<EventId>| view::event::id_text(&id.unwrap_or_default());
-        view::print_message(&format!("gap: events from {} to {} were trimmed", text(gap.from), text(gap.to)));
+fn print_response(app: &App, response: SubscribeEventsResponse) -> Result<Option<EventId>> {
+    // A gap is a range of events that the cluster has already deleted (trimmed) from its event log.
+    if let Some(gap) = response.gap {
+        let format_id = |id: Option<EventId>| view::event::id_text(&id.unwrap_or_default());
+        view::print_message(&format!(
+            "gap: events from {} to {} were trimmed",
+            format_id(gap.from),
+            format_id(gap.to)
+        ));
     }
-    for event in &answer.events {
+    for event in &response.events {
         view::event::print(app.output(), event)?;
     }
-    Ok(answer.events.last().and_then(|event| event.id).or_else(|| answer.gap.and_then(|gap| gap.to)))
+    Ok(response.events.last().and_then(|event| event.id).or_else(|| response.gap.and_then(|gap| gap.to)))
 }

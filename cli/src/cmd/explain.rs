@@ -1,5 +1,5 @@
-//! The `explain` command, which shows why a runner was placed on its host, or why it still waits, with the scheduler's verdict on
-//! each host.
+//! The `explain` command. It shows why the scheduler chose a runner's host, or why the runner is still queued. It also lists
+//! the scheduler's verdict on each host. A *runner* is one program that the cluster runs on a host.
 
 use std::process::ExitCode;
 
@@ -17,7 +17,7 @@ use crate::view;
 use crate::view::json::{self, Object};
 use crate::view::runner::RunnerJson;
 use crate::view::style::{BAD, GOOD};
-use crate::view::table::{Cell, Table, stdout_columns};
+use crate::view::table::{Cell, Table, stdout_width};
 
 #[derive(Debug, Serialize)]
 struct ExplanationJson {
@@ -25,6 +25,7 @@ struct ExplanationJson {
     summary: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     advice: String,
+    /// Counted from 1; 0 if the runner has no place in the queue.
     queue_position: u32,
     hosts: Vec<VerdictJson>,
 }
@@ -32,6 +33,7 @@ struct ExplanationJson {
 #[derive(Debug, Serialize)]
 pub(super) struct VerdictJson {
     host: String,
+    /// Whether the runner fits on this host.
     feasible: bool,
     score: i64,
     reasons: Vec<String>,
@@ -42,12 +44,12 @@ pub(super) struct VerdictJson {
 /// # Errors
 /// Fails when the runner is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
-    let answer = get(app, &args.runner).await?;
+    let answer = fetch_explanation(app, &args.runner).await?;
     match app.output() {
         Output::Json => json::print(&Object::new("Explanation", to_json(&answer)))?,
-        Output::Table => view::print(&text(&answer))?,
+        Output::Table => view::print(&format_explanation(&answer))?,
     }
-    // The scheduler's reason for a missing program reads "has no PROGRAM on its agent's PATH".
+    // If a host lacks the program that the runner needs, the scheduler's reason ends in the word "PATH".
     let program_is_missing =
         answer.hosts.iter().flat_map(|host| &host.reasons).any(|reason| reason.ends_with("PATH"));
     answer.runner.iter().filter(|_| program_is_missing).for_each(print_install_hint);
@@ -55,19 +57,21 @@ pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
 }
 
 /// Fetches the explanation for the runner with this name or id.
-pub(super) async fn get(app: &App, runner: &str) -> Result<ExplainRunnerResponse> {
+pub(super) async fn fetch_explanation(app: &App, runner: &str) -> Result<ExplainRunnerResponse> {
     let call = async |channel| {
         client::runners(channel).explain_runner(ExplainRunnerRequest { runner: runner.into() }).await
     };
     app.client()?.read(&format!("explain {runner}"), call).await
 }
 
-/// If the runner needs a known coding-agent program, such as `claude`, prints how to install that program.
+/// If the runner needs a known coding agent, such as `claude`, prints how to install that program.
 pub(crate) fn print_install_hint(runner: &stratavore_proto::v1::Runner) {
     let program =
         runner.spec.as_ref().and_then(|spec| spec.session.as_ref()).map_or("", |session| &session.program);
-    if let Some(how) = stratavore_adapter::how_to_install(program) {
-        view::print_message(&format!("it needs a host with {program}; to install that: {how}"));
+    if let Some(instructions) = stratavore_adapter::how_to_install(program) {
+        view::print_message(&format!(
+            "the runner needs a host that has {program}; to install it: {instructions}"
+        ));
     }
 }
 
@@ -77,51 +81,59 @@ fn to_json(answer: &ExplainRunnerResponse) -> ExplanationJson {
         summary: answer.summary.clone(),
         advice: answer.advice.clone(),
         queue_position: answer.queue_position,
-        hosts: verdicts(&answer.hosts),
+        hosts: verdicts_to_json(&answer.hosts),
     }
 }
 
-pub(super) fn verdicts(hosts: &[HostVerdict]) -> Vec<VerdictJson> {
-    let json =
+pub(super) fn verdicts_to_json(hosts: &[HostVerdict]) -> Vec<VerdictJson> {
+    let verdict_to_json =
         |HostVerdict { host, feasible, score, reasons }| VerdictJson { host, feasible, score, reasons };
-    hosts.iter().cloned().map(json).collect()
+    hosts.iter().cloned().map(verdict_to_json).collect()
 }
 
 /// Formats the explanation for a terminal.
-pub(super) fn text(answer: &ExplainRunnerResponse) -> String {
+pub(super) fn format_explanation(answer: &ExplainRunnerResponse) -> String {
     let runner = answer.runner.clone().unwrap_or_default();
     let state = view::runner::state_word(runner.state());
+    // `adapt_suggestions` rewrites suggested `stratavore` commands to match how the user invoked this program.
     let mut text = format!(
         "{} ({}) is {state}: {}",
         runner.name,
         runner.id,
-        crate::program::adapt_suggestions(&answer.summary)
+        crate::suggested_commands::adapt_suggestions(&answer.summary)
     );
     if answer.queue_position > 0 {
         text.push_str(&format!(" (number {} in the queue)", answer.queue_position));
     }
-    filter::one_line(&text) + "\n" + &details(&answer.advice, &answer.hosts)
+    filter::one_line(&text) + "\n" + &format_details(&answer.advice, &answer.hosts)
 }
 
-/// Formats the advice and the table of hosts, which are shown below the one-line summary.
-pub(super) fn details(advice: &str, hosts: &[HostVerdict]) -> String {
+/// Formats the advice and the table of hosts, which are shown below the one-line summary. The advice has the form
+/// "for HOST: STEPS", and says how to make the runner fit on that host.
+pub(super) fn format_details(advice: &str, hosts: &[HostVerdict]) -> String {
     let mut text = match advice {
         "" => String::new(),
         advice => {
-            filter::one_line(&format!("to make it fit {}", crate::program::adapt_suggestions(advice))) + "\n"
+            filter::one_line(&format!("advice {}", crate::suggested_commands::adapt_suggestions(advice)))
+                + "\n"
         }
     };
     if hosts.is_empty() {
         return text;
     }
-    let mut table = Table::new(&["HOST", "FITS", "SCORE", "BECAUSE"]).wrapping();
+    let mut table = Table::new(&["HOST", "FITS", "SCORE", "BECAUSE"]).wrap_last_column();
     for verdict in hosts {
         let fits = if verdict.feasible { Cell::styled(GOOD, "yes") } else { Cell::styled(BAD, "no") };
         let score = if verdict.feasible { verdict.score.to_string() } else { "-".to_owned() };
-        table.row(vec![verdict.host.as_str().into(), fits, score.into(), verdict.reasons.join("; ").into()]);
+        table.add_row(vec![
+            verdict.host.as_str().into(),
+            fits,
+            score.into(),
+            verdict.reasons.join("; ").into(),
+        ]);
     }
     text.push('\n');
-    text.push_str(&table.render(stdout_columns()));
+    text.push_str(&table.render(stdout_width()));
     text
 }
 

@@ -13,23 +13,27 @@ use crate::errors::{Exit, Failure, Result};
 /// Names the operation in error messages.
 const OPERATION: &str = "export the state of the cluster";
 
-/// Prints the state. If `at` is given, the node must have applied the Raft log up to exactly that index.
+/// Prints the state. If `required_index` is given, the node must have applied the Raft log up to exactly that index.
 ///
 /// # Errors
-/// Fails when the cluster refuses the request. The exit code is 5 if the reason is that the node is at another index.
-pub(crate) async fn run(app: &App, at: Option<u64>) -> Result<ExitCode> {
-    let is_reopened = false;
+/// Fails when the cluster refuses the request. If the node's applied index differs from `required_index`, the exit code is 5.
+pub(crate) async fn run(app: &App, required_index: Option<u64>) -> Result<ExitCode> {
+    // This is a new stream, not the reopening of one that broke.
+    let is_reopening = false;
     let mut stream = app
         .client()?
-        .open(OPERATION, is_reopened, async |channel| {
-            client::cluster(channel).export_state(ExportStateRequest { at: at.unwrap_or_default() }).await
+        .open_stream(OPERATION, is_reopening, async |channel| {
+            // `at: 0` accepts any index.
+            client::cluster(channel)
+                .export_state(ExportStateRequest { at: required_index.unwrap_or_default() })
+                .await
         })
         .await?;
     let mut stdout = std::io::stdout().lock();
     loop {
         match stream.message().await.map_err(|status| Failure::from_status(&status, OPERATION))? {
-            Some(piece) if !piece.data.is_empty() => stdout.write_all(&piece.data)?,
-            // An empty piece marks the end of a complete export.
+            Some(chunk) if !chunk.data.is_empty() => stdout.write_all(&chunk.data)?,
+            // An empty chunk marks the end of a complete export.
             Some(_) => break,
             None => {
                 return Err(Failure::new(Exit::Generic, format!("cannot {OPERATION}"))

@@ -1,5 +1,5 @@
-//! The `forward` command, which forwards a loopback port on this machine to a port on the host where a session runs. Each
-//! connection goes through its own *tunnel*, a byte stream through the cluster.
+//! The `forward` command, which forwards a loopback port on this machine to a port on the host where a coding-agent session runs.
+//! Each connection goes through its own *tunnel*, a byte stream through the cluster.
 
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
@@ -13,11 +13,11 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::app::App;
 use crate::errors::Result;
-use crate::session::{self, cannot, tunnel};
+use crate::session::{self, failed_to, tunnel};
 use crate::{complete, view};
 
-/// The most connections that are forwarded at once; further ones wait to be accepted. The limit exists because forwarded
-/// connections and terminals share the host's limited number of streams.
+/// The most connections that are forwarded at once; further ones wait to be accepted. The number of streams to a host is limited.
+/// Each forwarded connection takes one, and some must remain for users who attach their terminal to a session on that host.
 const CONNECTIONS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Args)]
@@ -25,7 +25,8 @@ pub(crate) struct ForwardArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// PORT is on the session's host (default: its $PORT). LOCAL is on this machine (default: the same port, if free).
+    /// PORT is on the session's host (default: the port assigned to the session, which it sees as $PORT). LOCAL is on this
+    /// machine (default: the same number as PORT, if it is free).
     #[arg(value_name = "[LOCAL:]PORT", value_parser = parse_ports)]
     ports: Option<(Option<u16>, u16)>,
 }
@@ -41,32 +42,33 @@ fn parse_ports(text: &str) -> std::result::Result<(Option<u16>, u16), String> {
     }
 }
 
-/// Forwards connections until it is interrupted. The session is looked up for each connection, because it may have moved to
-/// another host.
+/// Forwards connections until the user interrupts the command. The session is looked up for each connection, because it might
+/// have moved to another host.
 pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
     let session = session::get(app, &args.session).await?;
     let (local, requested_port) = args.ports.map_or((None, None), |(local, port)| (local, Some(port)));
-    // The summary has the port that the session was given as $PORT.
-    let port = requested_port.unwrap_or_else(|| session::summary(&session).port.try_into().unwrap_or(0));
+    // The default is the port that the session was given in its environment variable PORT. The session's host reports it.
+    let port =
+        requested_port.unwrap_or_else(|| session::latest_report(&session).port.try_into().unwrap_or(0));
     let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, local.unwrap_or(port))).await {
         Err(_) if local.is_none() => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
         bound => bound,
     };
     let listener = listener
-        .map_err(|error| cannot("listen on this machine")(error).next("name another port: LOCAL:PORT"))?;
+        .map_err(|error| failed_to("listen on this machine")(error).next("name another port: LOCAL:PORT"))?;
     let address = listener.local_addr()?;
-    let sentence = format!("http://{address} forwards to port {port} of {}; Ctrl-C stops it", session.name);
+    let message = format!("http://{address} forwards to port {port} of {}; Ctrl-C stops it", session.name);
     view::session::print_outcome(
         app.output(),
         "Forward",
-        &sentence,
+        &message,
         serde_json::json!({"session": session.id, "address": address, "port": port}),
     )?;
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                let (stream, _) = accepted.map_err(cannot("accept a connection"))?;
+                let (stream, _) = accepted.map_err(failed_to("accept a connection"))?;
                 connections.push(forward_connection(app, &session.id, requested_port, stream));
             }
             Some(ended) = connections.next() => ended.unwrap_or_else(|failure| failure.print()),
@@ -74,10 +76,11 @@ pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
     }
 }
 
-/// Copies bytes both ways between `stream` and a port on the host of the session `id`. Without `port`, it uses the session's own.
+/// Copies bytes both ways between `stream` and a port on the host of the session `id`. If `port` is `None`, the session's $PORT
+/// is used.
 async fn forward_connection(app: &App, id: &str, port: Option<u16>, mut stream: TcpStream) -> Result<()> {
     let session = session::get(app, id).await?;
-    let port = port.map_or_else(|| session::summary(&session).port, u32::from);
+    let port = port.map_or_else(|| session::latest_report(&session).port, u32::from);
     let (sender, mut receiver) = tunnel::open(app, &session, Purpose::Port(port)).await?;
     stream.set_nodelay(true).ok();
     let (from_local, mut to_local) = stream.split();
@@ -87,7 +90,8 @@ async fn forward_connection(app: &App, id: &str, port: Option<u16>, mut stream: 
         {}
         Ok(())
     };
-    // When the local side has finished sending, responses still flow. `drop` ignores the progress reports of `send_all`.
+    // The first branch matches only an error, so responses still flow after the local side has finished sending. `drop` is
+    // passed as the progress callback, because progress is not needed.
     tokio::select! {
         Err(_) = sender.send_all(from_local, drop) => Ok(()),
         result = copy_responses => result,

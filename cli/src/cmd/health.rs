@@ -11,7 +11,8 @@ use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// The node checks Postgres and RabbitMQ one after the other, and waits up to ten seconds for each.
+/// How long to wait for the node's answer. This must be generous, because the node checks Postgres and RabbitMQ one after the
+/// other, and waits up to ten seconds for each.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A component whose health can be checked.
@@ -52,7 +53,7 @@ pub(crate) struct TestArgs {
     pub(crate) required: bool,
 }
 
-/// Prints the health of the components. The exit code is 1 if one of them is bad.
+/// Runs the `health` command, which prints the health of the components. The exit code is 1 if one of them does not work.
 ///
 /// # Errors
 /// Fails when the cluster cannot be asked.
@@ -63,23 +64,23 @@ pub(crate) async fn run(app: &App, args: HealthArgs) -> Result<ExitCode> {
     Ok(if is_any_bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Prints the health of one component.
+/// Runs the `test` command, which prints the health of one component.
 ///
 /// # Errors
-/// Fails with the reason and a next step when the component is bad, or when it is required but not configured.
-pub(crate) async fn test(app: &App, args: TestArgs) -> Result<ExitCode> {
+/// Fails when the component does not work, or when it is required but not configured. The error gives the reason and a remedy.
+pub(crate) async fn run_test(app: &App, args: TestArgs) -> Result<ExitCode> {
     let reports = check_health(app, Some(args.component)).await?;
     let verbose = false;
     view::health::print(app.output(), &reports, verbose)?;
     if let Some(report) = reports.iter().find(|report| report.health() == Health::Off) {
-        let what = format!("{} is not configured", report.name);
+        let problem = format!("{} is not configured", report.name);
         if args.required {
             let section = if args.component == Component::Database { "postgresql" } else { "rabbitmq" };
-            return Err(Failure::new(Exit::Generic, what)
+            return Err(Failure::new(Exit::Generic, problem)
                 .cause(report.message.clone())
                 .next(format!("set {}.{section}.host on every node", report.name)));
         }
-        view::print_message(&format!("{what}, so nothing was tested; --required makes that an error"));
+        view::print_message(&format!("{problem}, so nothing was tested; --required makes that an error"));
     }
     match reports.iter().find(|report| report.health() == Health::Bad) {
         None => Ok(ExitCode::SUCCESS),
@@ -89,13 +90,14 @@ pub(crate) async fn test(app: &App, args: TestArgs) -> Result<ExitCode> {
     }
 }
 
-/// Asks a node for the health of one component, or with `None` of all.
+/// Asks a node for the health of one component, or of all components if `component` is `None`.
 async fn check_health(app: &App, component: Option<Component>) -> Result<Vec<ComponentHealth>> {
     let components: Vec<String> = component.iter().map(|component| component.name().to_owned()).collect();
     let answer = app
         .client()?
         .read_within(TIMEOUT, "ask for health", async |channel| {
             let request = CheckHealthRequest { components: components.clone() };
+            // The health check is part of the gRPC service for the event history.
             client::history(channel).check_health(request).await
         })
         .await?;

@@ -1,12 +1,12 @@
-//! The `help` command, which prints the help of a command or the table of exit codes, or writes the manual pages.
+//! The `help` command. It prints a command's help, prints the table of exit codes, or writes the manual pages.
 
 use std::process::ExitCode;
 
 use clap::Args;
 
 use super::OK;
+use crate::command_line;
 use crate::errors::{Exit, Failure, Result};
-use crate::line;
 use crate::view;
 use crate::view::table::Table;
 
@@ -29,16 +29,16 @@ pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
         crate::manual::write(dir).map_err(|error| {
             Failure::new(Exit::Generic, format!("cannot write the manual pages into {}", dir.display()))
                 .cause(error.to_string())
-                .next("name a directory that you may write to")
+                .next("choose a directory that you can write to")
         })?;
         return OK;
     }
     if args.topic == ["exit-codes"] {
         let terminal_width = None;
-        view::print(&exit_codes().render(terminal_width))?;
+        view::print(&exit_code_table().render(terminal_width))?;
         return OK;
     }
-    let mut root_command = line::grammar();
+    let mut root_command = command_line::clap_command();
     root_command.build();
     let mut command = &mut root_command;
     for word in &args.topic {
@@ -52,10 +52,10 @@ pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
     OK
 }
 
-fn exit_codes() -> Table {
+fn exit_code_table() -> Table {
     let mut table = Table::new(&["CODE", "MEANING"]);
     for (exit, meaning) in Exit::TABLE {
-        table.row(vec![exit.code().to_string().into(), meaning.into()]);
+        table.add_row(vec![exit.code().to_string().into(), meaning.into()]);
     }
     table
 }
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn every_code_is_explained() {
-        let text = anstream::adapter::strip_str(&exit_codes().render(None)).to_string();
+        let text = anstream::adapter::strip_str(&exit_code_table().render(None)).to_string();
         for code in ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "130"] {
             assert!(text.lines().any(|line| line.split_whitespace().next() == Some(code)), "{code}: {text}");
         }

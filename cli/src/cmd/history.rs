@@ -1,8 +1,8 @@
 //! The `history` command, which searches past events, and its subcommands `replay`, `rebuild` and `drop`. `audit list` shares the
 //! paging code.
 //!
-//! The cluster keeps events in its own log, and copies them to Postgres and RabbitMQ if those are configured. Events that have
-//! not arrived there yet are the backlog.
+//! The cluster keeps events in its event log, and copies them to Postgres and RabbitMQ if those are configured. The events that
+//! still have to be copied are the *backlog*.
 //!
 //! An event id is `INCARNATION.INDEX.ORDINAL`. The incarnation is a number that each restore from a backup raises. The index is
 //! that of the Raft log entry, and the ordinal is the event's position within that entry.
@@ -18,14 +18,14 @@ use stratavore_proto::v1::{
 use super::{OK, confirm_or_abort, status};
 use crate::app::App;
 use crate::args::Output;
-use crate::args::value::{self, EventPosition, unix_ms};
+use crate::args::value::{self, EventPosition, to_request_time};
 use crate::client;
 use crate::complete;
 use crate::errors::Result;
 use crate::view;
 
-/// The timeout for the slow requests: `rebuild`, which may have to take over a database, and one page of `replay`, for which
-/// RabbitMQ confirms each message separately.
+/// The timeout for two slow requests. `rebuild` might have to take the Postgres database over from another copy of the cluster,
+/// such as a restored backup. One page of `replay` waits for RabbitMQ to confirm each message separately.
 const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Args)]
@@ -43,20 +43,20 @@ pub(crate) struct HistoryFilter {
     /// Only events of this project.
     #[arg(long, add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Only events of this runner: name, id, or a prefix of the id.
+    /// Only events of this runner (a launched command): its name, id, or a prefix of the id.
     #[arg(long, value_name = "RUNNER", add = complete::runners())]
     pub(crate) runner: Option<String>,
-    /// Only these types: exact (runner.started), a prefix (runner.*), or alerts.
+    /// Only these types: an exact type (runner.started), a prefix (runner.*), or the word "alerts".
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
     pub(crate) types: Vec<String>,
     /// From this time on: 10m (ago) or 2026-01-31T12:00:00Z.
-    #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
+    #[arg(long, value_name = "TIME", value_parser = value::parse_point_in_time)]
     pub(crate) since: Option<i64>,
     /// Before this time.
-    #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
+    #[arg(long, value_name = "TIME", value_parser = value::parse_point_in_time)]
     pub(crate) until: Option<i64>,
     /// Start after this event, to get the next page.
-    #[arg(long, value_name = "ID", value_parser = value::event_position)]
+    #[arg(long, value_name = "ID", value_parser = value::parse_event_position)]
     pub(crate) after: Option<EventPosition>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Paging {
     #[arg(long)]
     last: bool,
     /// Show the page that ends before this event.
-    #[arg(long, value_name = "ID", value_parser = value::event_position)]
+    #[arg(long, value_name = "ID", value_parser = value::parse_event_position)]
     before: Option<EventPosition>,
     /// How many entries to show.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -75,17 +75,19 @@ pub(crate) struct Paging {
 }
 
 impl Paging {
-    /// Whether to show the newest page. A person at a terminal gets it by default. Other callers get the oldest page, because
+    /// Whether to page backwards, from newer entries to older ones. That is the default for a person at a terminal, unless
+    /// `has_start` says that `--since` or `--after` was given. JSON or piped output starts at the oldest page by default, because
     /// programs that page with `--after` rely on that.
     pub(super) fn is_backwards(self, app: &App, has_start: bool) -> bool {
-        let is_on_terminal = app.output() == Output::Table && view::table::stdout_columns().is_some();
+        let is_on_terminal = app.output() == Output::Table && view::table::stdout_width().is_some();
         self.last || self.before.is_some() || (is_on_terminal && !has_start)
     }
 
-    /// Resolves `--before` to an event id. A bare index means before all events at that index.
-    pub(super) async fn before(self, app: &App) -> Result<Option<EventId>> {
+    /// Resolves `--before` to an event id. If the user gave only an index, the id is that of the first event at that index.
+    pub(super) async fn resolve_before(self, app: &App) -> Result<Option<EventId>> {
+        // For a bare index, `resolve_position` returns an id after all events at that index, so the ordinal is reset here.
         let is_index = matches!(self.before, Some(EventPosition::Index(_)));
-        Ok(position(app, self.before)
+        Ok(resolve_position(app, self.before)
             .await?
             .map(|id| if is_index { EventId { ordinal: 0, ..id } } else { id }))
     }
@@ -95,11 +97,11 @@ impl Paging {
 #[derive(Default)]
 pub(super) struct Page<T> {
     pub(super) entries: Vec<T>,
-    /// If there are later entries, the event after which they begin.
+    /// If there are later entries, the value for `--after` that fetches them.
     pub(super) next: Option<EventId>,
-    /// If paging backwards and there are earlier entries, the event before which they end.
+    /// If paging backwards and there are earlier entries, the value for `--before` that fetches them.
     pub(super) previous: Option<EventId>,
-    /// The node's remark for the user, or empty.
+    /// A remark for the user from the node that answered, or empty.
     pub(super) note: String,
 }
 
@@ -107,16 +109,16 @@ impl<T: Default> Page<T> {
     /// Fetches until there are `limit` entries or no more exist. Several requests may be needed, because a node returns a partial
     /// page when its search takes long. `fetch` receives the page so far and the number of entries still missing.
     pub(super) async fn fill(limit: u32, fetch: impl AsyncFn(&Self, u32) -> Result<Self>) -> Result<Self> {
-        let (mut all, mut missing) = (Self::default(), limit);
+        let (mut so_far, mut missing) = (Self::default(), limit);
         loop {
-            let mut page = fetch(&all, missing).await?;
+            let mut page = fetch(&so_far, missing).await?;
             missing = missing.saturating_sub(u32::try_from(page.entries.len()).unwrap_or(u32::MAX));
             // Backwards, the entries fetched so far are newer than this page and follow it. Forwards, they precede it.
-            let insert_at = if all.previous.is_some() { page.entries.len() } else { 0 };
-            page.entries.splice(insert_at..insert_at, all.entries);
-            all = page;
-            if missing == 0 || all.next.or(all.previous).is_none() {
-                return Ok(all);
+            let insert_at = if so_far.previous.is_some() { page.entries.len() } else { 0 };
+            page.entries.splice(insert_at..insert_at, so_far.entries);
+            so_far = page;
+            if missing == 0 || so_far.next.or(so_far.previous).is_none() {
+                return Ok(so_far);
             }
         }
     }
@@ -135,14 +137,15 @@ impl<T: Default> Page<T> {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum HistoryCommand {
-    /// Fill the tables in Postgres again from the cluster's state; lost events are recorded as a gap.
+    /// Refill the Postgres tables from the cluster's state; events that no longer exist are recorded as a gap in the history.
     #[command(after_help = "Example:\n  stratavore history rebuild")]
     Rebuild {
-        /// Even if another copy of this cluster, such as a restored backup, writes to the database. That copy stops writing.
+        /// Rebuild even if another copy of this cluster, such as a restored backup, writes to the database. That copy stops
+        /// writing.
         #[arg(long)]
         take_over: bool,
     },
-    /// Send past events to one queue of RabbitMQ that has missed them.
+    /// Send past events to a RabbitMQ queue that has missed them.
     #[command(after_help = "Example:\n  stratavore history replay --queue billing --since 24h")]
     Replay {
         /// The queue to send to; no other queue receives the events.
@@ -151,10 +154,11 @@ pub(crate) enum HistoryCommand {
         #[command(flatten)]
         filter: HistoryFilter,
     },
-    /// Free the backlog: delete the oldest events that Postgres (or, without it, RabbitMQ) does not have yet.
+    /// Shrink the backlog: delete the oldest events that have not reached Postgres yet (or RabbitMQ, if Postgres is not
+    /// configured).
     #[command(after_help = "Example:\n  stratavore history drop")]
     Drop {
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -172,12 +176,16 @@ pub(crate) async fn run(app: &App, args: HistoryArgs) -> Result<ExitCode> {
         Some(HistoryCommand::Drop { yes }) => return drop_backlog(app, yes).await,
     }
     let HistoryArgs { filter, paging, .. } = args;
-    let last = paging.is_backwards(app, filter.since.is_some() || filter.after.is_some());
-    let initial =
-        ListHistoryRequest { last, before: paging.before(app).await?, ..request(app, filter).await? };
+    let is_backwards = paging.is_backwards(app, filter.since.is_some() || filter.after.is_some());
+    let first_request = ListHistoryRequest {
+        // `last` asks for the newest matching events instead of the oldest.
+        last: is_backwards,
+        before: paging.resolve_before(app).await?,
+        ..build_list_request(app, filter).await?
+    };
     let page = Page::fill(paging.limit, async |so_far, page_size| {
-        let (after, before) = (so_far.next.or(initial.after), so_far.previous.or(initial.before));
-        let request = ListHistoryRequest { after, before, page_size, ..initial.clone() };
+        let (after, before) = (so_far.next.or(first_request.after), so_far.previous.or(first_request.before));
+        let request = ListHistoryRequest { after, before, page_size, ..first_request.clone() };
         let call = async |channel| client::history(channel).list_history(request.clone()).await;
         let answer = app.client()?.read("read the history", call).await?;
         Ok(Page { entries: answer.events, next: answer.next, previous: answer.previous, note: answer.note })
@@ -190,25 +198,25 @@ pub(crate) async fn run(app: &App, args: HistoryArgs) -> Result<ExitCode> {
     OK
 }
 
-async fn request(app: &App, filter: HistoryFilter) -> Result<ListHistoryRequest> {
+async fn build_list_request(app: &App, filter: HistoryFilter) -> Result<ListHistoryRequest> {
     Ok(ListHistoryRequest {
-        after: position(app, filter.after).await?,
+        after: resolve_position(app, filter.after).await?,
         project: filter.project.unwrap_or_default(),
         runner: filter.runner.unwrap_or_default(),
         types: filter.types,
-        since_unix_ms: unix_ms(filter.since),
-        until_unix_ms: unix_ms(filter.until),
+        since_unix_ms: to_request_time(filter.since),
+        until_unix_ms: to_request_time(filter.until),
         ..ListHistoryRequest::default()
     })
 }
 
 async fn replay(app: &App, queue: &str, filter: HistoryFilter) -> Result<ExitCode> {
-    // Replay only the events that exist now. Otherwise the replay would never end on a busy cluster.
-    let stale = false;
-    let status = status::get(app, stale).await?;
+    let allow_stale = false;
+    let status = status::fetch(app, allow_stale).await?;
     let index = status.info.unwrap_or_default().applied_index;
+    // Replay only the events that exist now. Otherwise the replay would never end on a busy cluster.
     let before = Some(EventId { incarnation: status.incarnation, index, ordinal: u32::MAX });
-    let mut selection = ListHistoryRequest { before, ..request(app, filter).await? };
+    let mut selection = ListHistoryRequest { before, ..build_list_request(app, filter).await? };
     let mut sent = 0;
     loop {
         let request = ReplayHistoryRequest { events: Some(selection.clone()), queue: queue.to_owned() };
@@ -223,19 +231,20 @@ async fn replay(app: &App, queue: &str, filter: HistoryFilter) -> Result<ExitCod
     }
 }
 
-/// Resolves a position to an event id. A bare index means after all events at that index.
+/// Resolves a position from the command line to an event id. If the user gave only an index, the id sorts after all events at
+/// that index.
 ///
 /// # Errors
-/// Fails when the cluster cannot be asked for its incarnation, which a bare index needs.
-pub(super) async fn position(app: &App, at: Option<EventPosition>) -> Result<Option<EventId>> {
-    Ok(match at {
+/// Fails if only an index was given and the cluster cannot be asked for its incarnation.
+pub(super) async fn resolve_position(app: &App, position: Option<EventPosition>) -> Result<Option<EventId>> {
+    Ok(match position {
         None => None,
         Some(EventPosition::Event { incarnation, index, ordinal }) => {
             Some(EventId { incarnation, index, ordinal })
         }
         Some(EventPosition::Index(index)) => {
-            let stale = false;
-            let incarnation = status::get(app, stale).await?.incarnation;
+            let allow_stale = false;
+            let incarnation = status::fetch(app, allow_stale).await?.incarnation;
             Some(EventId { incarnation, index, ordinal: u32::MAX })
         }
     })
@@ -248,7 +257,7 @@ async fn rebuild(app: &App, take_over: bool) -> Result<ExitCode> {
         })
         .await?;
     view::print_message(
-        "the leader fills the tables within seconds; stratavore health database shows the progress",
+        "the cluster's leader will fill the tables within seconds; run `stratavore health database` to see the progress",
     );
     OK
 }
@@ -257,20 +266,23 @@ async fn drop_backlog(app: &App, yes: bool) -> Result<ExitCode> {
     confirm_or_abort(app, yes, "Delete events that are stored nowhere else? This cannot be undone. [y/N] ")?;
     let answer = app
         .client()?
-        .mutate("give up events", None, async |channel, request_id| {
+        .mutate("drop events", None, async |channel, request_id| {
             client::history(channel).drop_history(DropHistoryRequest { request_id }).await
         })
         .await?;
     let backlog_percent = answer.backlog_percent;
     view::print_message(&match answer.upto {
-        // `wanted` says whether events are exported at all.
+        // `wanted` is false if events are copied to neither Postgres nor RabbitMQ.
         _ if !answer.wanted => {
-            "no event waits for a database or a broker: the log forgets the oldest by itself".to_owned()
+            "there is no backlog: events are not exported, so the event log deletes the oldest ones by itself"
+                .to_owned()
         }
-        None => format!("nothing was given up: only {backlog_percent} % of the backlog limit is used"),
-        Some(upto) => {
-            let upto = view::event::id_text(&upto);
-            format!("{backlog_percent} % of the backlog limit is used; events were dropped up to {upto}")
+        None => format!("no events were dropped: only {backlog_percent} % of the backlog limit is used"),
+        Some(last_dropped) => {
+            let last_dropped = view::event::id_text(&last_dropped);
+            format!(
+                "{backlog_percent} % of the backlog limit is used; events were dropped up to {last_dropped}"
+            )
         }
     });
     OK

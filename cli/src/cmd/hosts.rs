@@ -1,5 +1,5 @@
-//! The `hosts` command, which lists the hosts and manages them: cordon, drain, label, taint, set resources, declare dead and
-//! remove.
+//! The `hosts` command, which lists and manages the hosts. A *host* is a machine on which the cluster runs users' commands, and
+//! each such command is a *runner*. The hosts are managed by the cluster's *nodes*, which replicate their state with Raft.
 
 use std::process::ExitCode;
 
@@ -15,9 +15,9 @@ use crate::app::App;
 use crate::args::Output;
 use crate::args::value::{self, LabelChange};
 use crate::client;
+use crate::cluster_reads;
 use crate::complete;
 use crate::errors::Result;
-use crate::read;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -33,7 +33,7 @@ pub(crate) struct HostsListArgs {
     /// Include removed hosts.
     #[arg(short = 'a', long)]
     pub(crate) all: bool,
-    /// Answer from the node's own state, without asking the leader.
+    /// Let the contacted node answer without asking the Raft leader; the answer might be outdated.
     #[arg(long)]
     pub(crate) stale: bool,
     /// Show more columns.
@@ -43,10 +43,10 @@ pub(crate) struct HostsListArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HostArg {
-    /// Name or id.
+    /// The host's name or id.
     #[arg(value_name = "HOST", add = complete::hosts())]
     pub(crate) host: String,
-    /// Idempotency key.
+    /// Idempotency key: a request that is repeated with the same id takes effect only once.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
 }
@@ -56,10 +56,10 @@ pub(crate) enum HostsCommand {
     /// Show the hosts.
     #[command(after_help = "Example:\n  stratavore hosts list --all")]
     List(HostsListArgs),
-    /// Place no new runners on a host.
+    /// Stop placing new runners on a host.
     #[command(after_help = "Example:\n  stratavore hosts cordon big-1")]
     Cordon(HostArg),
-    /// Place runners on a cordoned host again.
+    /// Undo `cordon`: allow new runners on a host again.
     #[command(after_help = "Example:\n  stratavore hosts uncordon big-1")]
     Uncordon(HostArg),
     /// Set (KEY=VALUE) and remove (KEY-) labels.
@@ -68,10 +68,10 @@ pub(crate) enum HostsCommand {
     Label {
         #[command(flatten)]
         host: HostArg,
-        #[arg(required = true, value_name = "KEY=VALUE|KEY-", value_parser = value::label_change)]
+        #[arg(required = true, value_name = "KEY=VALUE|KEY-", value_parser = value::parse_label_change)]
         changes: Vec<LabelChange>,
     },
-    /// Reserve a host for runners launched with --tolerate NAME; NAME- removes the taint.
+    /// Add (NAME) and remove (NAME-) taints. A host with a taint accepts only runners launched with --tolerate NAME.
     #[command(after_help = "Example:\n  stratavore hosts taint big-1 gpu")]
     Taint {
         #[command(flatten)]
@@ -87,24 +87,24 @@ pub(crate) enum HostsCommand {
         #[arg(required = true, value_name = "NAME=N", value_parser = constraints::parse_amount)]
         amounts: Vec<(String, u64)>,
     },
-    /// Cordon a host and move its runners elsewhere; those with --on-disconnect keep stay until they end.
+    /// Cordon a host and move its runners elsewhere. Runners launched with `--on-disconnect keep` stay until they end.
     #[command(after_help = "Example:\n  stratavore hosts drain big-1")]
     Drain(HostArg),
-    /// Declare that nothing runs on an unreachable host any more: its runners end, or start elsewhere.
+    /// Declare that an unreachable host no longer runs anything. Its runners are marked as ended or restarted elsewhere.
     #[command(after_help = "Example:\n  stratavore hosts declare-dead big-1")]
     DeclareDead {
         #[command(flatten)]
         host: HostArg,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Remove a host permanently: its key is revoked at once and its runners are stopped.
+    /// Remove a host permanently, and revoke its authentication key at once. A host that still has runners needs --force.
     #[command(after_help = "Example:\n  stratavore hosts remove big-1")]
     Remove {
         #[command(flatten)]
         host: HostArg,
-        /// Remove it even if it has live runners.
+        /// Remove the host even if it has runners that have not ended; they are stopped.
         #[arg(long)]
         force: bool,
     },
@@ -115,7 +115,7 @@ pub(crate) enum HostsCommand {
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
-    let changed = match args.command {
+    let changed_host = match args.command {
         None => return list(app, &args.list).await,
         Some(HostsCommand::List(args)) => return list(app, &args).await,
         Some(HostsCommand::Cordon(host)) => cordon(app, &host, true).await?,
@@ -130,20 +130,22 @@ pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
         Some(HostsCommand::Remove { host, force }) => remove(app, &host, force).await?,
     };
     let verbose = false;
-    view::host::print(app.output(), &changed.into_iter().collect::<Vec<_>>(), verbose)?;
+    view::host::print(app.output(), &changed_host.into_iter().collect::<Vec<_>>(), verbose)?;
     OK
 }
 
 async fn list(app: &App, args: &HostsListArgs) -> Result<ExitCode> {
-    let hosts = read::hosts(app, args.all, args.stale).await?.hosts;
+    let hosts = cluster_reads::fetch_hosts(app, args.all, args.stale).await?.hosts;
     view::host::print(app.output(), &hosts, args.verbose)?;
     if hosts.is_empty() && app.output() == Output::Table {
         view::print_message("no hosts yet; next: stratavore token create --role host");
     }
+    // A host is *forgotten* if the cluster was restored from a backup that was taken before the host joined.
     if hosts.iter().any(|host| host.forgotten) && app.output() == Output::Table {
         view::print_message(
-            "a forgotten host joined after the state that was restored, and its runners keep running; next: stratavore token \
-             create --role host, then stratavore-agent join --again there, or stratavore hosts declare-dead HOST if it is gone",
+            "`forgotten` means that the host joined after the restored backup was taken; its runners keep running; next: run \
+             `stratavore token create --role host`, then run `stratavore-agent join --again` on that host; \
+             if the host no longer exists, run `stratavore hosts declare-dead HOST`",
         );
     }
     OK
@@ -151,14 +153,14 @@ async fn list(app: &App, args: &HostsListArgs) -> Result<ExitCode> {
 
 async fn cordon(app: &App, args: &HostArg, cordoned: bool) -> Result<Option<Host>> {
     let operation = format!("{} {}", if cordoned { "cordon" } else { "uncordon" }, args.host);
-    let answer = app
+    let response = app
         .client()?
         .mutate(&operation, args.request_id, async |channel, request_id| {
             let request = SetHostCordonRequest { request_id, host: args.host.clone(), cordoned };
             client::hosts(channel).set_host_cordon(request).await
         })
         .await?;
-    Ok(answer.host)
+    Ok(response.host)
 }
 
 async fn label(app: &App, args: &HostArg, changes: Vec<LabelChange>) -> Result<Option<Host>> {
@@ -169,13 +171,13 @@ async fn label(app: &App, args: &HostArg, changes: Vec<LabelChange>) -> Result<O
             LabelChange::Remove(key) => request.remove.push(key),
         }
     }
-    let answer = app
+    let response = app
         .client()?
         .mutate(&format!("label {}", args.host), args.request_id, async |channel, request_id| {
             client::hosts(channel).label_host(LabelHostRequest { request_id, ..request.clone() }).await
         })
         .await?;
-    Ok(answer.host)
+    Ok(response.host)
 }
 
 async fn taint(app: &App, args: &HostArg, changes: Vec<String>) -> Result<Option<Host>> {
@@ -186,17 +188,17 @@ async fn taint(app: &App, args: &HostArg, changes: Vec<String>) -> Result<Option
             None => request.add.push(change),
         }
     }
-    let answer = app
+    let response = app
         .client()?
         .mutate(&format!("taint {}", args.host), args.request_id, async |channel, request_id| {
             client::hosts(channel).taint_host(TaintHostRequest { request_id, ..request.clone() }).await
         })
         .await?;
-    Ok(answer.host)
+    Ok(response.host)
 }
 
 async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
-    let answer = app
+    let response = app
         .client()?
         .mutate(&format!("drain host {}", args.host), args.request_id, async |channel, request_id| {
             let request = DrainHostRequest { request_id, host: args.host.clone() };
@@ -205,35 +207,38 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
         .await?;
     if app.output() == Output::Table {
         view::print_message(
-            "runners with `--on-disconnect keep` stay until they end; next: stratavore runners; to undo: hosts uncordon",
+            "runners with `--on-disconnect keep` stay until they end; next: run `stratavore runners` to list them; \
+             to undo the drain, run `stratavore hosts uncordon HOST`",
         );
     }
-    Ok(answer.host)
+    Ok(response.host)
 }
 
 async fn declare_dead(app: &App, args: &HostArg, yes: bool) -> Result<Option<Host>> {
     let (include_removed, stale) = (false, false);
-    // The request carries the current log position, so that it cannot affect runners that start while the user confirms.
-    let seen = observed_position(read::hosts(app, include_removed, stale).await?.info);
+    // The hosts are read only to learn the current position in the Raft log. The request carries that position, and the cluster
+    // refuses the request if runners were placed on the host later, for example while the user was confirming.
+    let seen_position =
+        observed_position(cluster_reads::fetch_hosts(app, include_removed, stale).await?.info);
     confirm_or_abort(app, yes, &format!("Are you sure that nothing runs on {} any more? [y/N] ", args.host))?;
     let operation = format!("declare host {} dead", args.host);
-    let answer = app
+    let response = app
         .client()?
         .mutate(&operation, args.request_id, async |channel, request_id| {
-            let request = DeclareHostDeadRequest { request_id, host: args.host.clone(), seen };
+            let request = DeclareHostDeadRequest { request_id, host: args.host.clone(), seen: seen_position };
             client::hosts(channel).declare_host_dead(request).await
         })
         .await?;
-    Ok(answer.host)
+    Ok(response.host)
 }
 
 async fn remove(app: &App, args: &HostArg, force: bool) -> Result<Option<Host>> {
-    let answer = app
+    let response = app
         .client()?
         .mutate(&format!("remove host {}", args.host), args.request_id, async |channel, request_id| {
             let request = RemoveHostRequest { request_id, host: args.host.clone(), force };
             client::hosts(channel).remove_host(request).await
         })
         .await?;
-    Ok(answer.host)
+    Ok(response.host)
 }

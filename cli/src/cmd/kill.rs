@@ -1,5 +1,6 @@
-//! The `kill` command, which stops runners with their whole process trees, and waits until the trees are gone. A runner is "lost"
-//! when its host is silent, so that the cluster does not know whether it still runs.
+//! The `kill` command, which stops runners with their whole process trees, and waits until the trees are gone. A *runner* is one
+//! command that the cluster runs on a host. It is *live* until it has ended. It is *lost* while its host is silent, so that the
+//! cluster does not know whether it still runs.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -9,7 +10,7 @@ use clap::Args;
 use stratavore_proto::v1::{KillRunnersRequest, KillRunnersResponse, Runner, RunnerFilter, RunnerState};
 use uuid::Uuid;
 
-use super::watch::Changes;
+use super::watch::RunnerChanges;
 use super::{OK, confirm_or_abort};
 use crate::app::App;
 use crate::client;
@@ -17,25 +18,26 @@ use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// How long to wait for the runners to end, unless `--timeout` is given. The stop sequence (SIGINT, SIGTERM, then SIGKILL) takes under
-/// ten seconds; the rest allows for the request to reach the host and its report to come back.
+/// How long to wait for the runners to end, unless `--timeout` is given. The stop sequence (SIGINT, SIGTERM, then SIGKILL) takes
+/// under ten seconds. The remaining time is for the request to reach the host and for the host to report back.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The reason that the cluster gives when it refuses to kill so many runners in one request.
-const TOO_MANY: &str = "too_many";
+/// The reason code with which the cluster refuses a kill request that selects too many runners.
+const TOO_MANY_RUNNERS: &str = "too_many";
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct KillArgs {
     /// Names, ids or unique id prefixes; `all` for every live runner.
     #[arg(value_name = "RUNNER", required_unless_present = "project", add = complete::runners())]
     pub(crate) targets: Vec<String>,
-    /// Every live runner of a project.
+    /// Kill every live runner of this project.
     #[arg(long, value_name = "PROJECT", num_args = 0..=1, default_missing_value = "", add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Send SIGKILL at once; also mark a lost runner with --on-disconnect keep as ended.
+    /// Send SIGKILL at once. If a lost runner was launched with --on-disconnect keep, record it as ended without waiting for its
+    /// host.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Do not ask before a bulk kill.
+    /// Do not ask for confirmation before killing all runners, or all runners of a project.
     #[arg(short = 'y', long)]
     pub(crate) yes: bool,
     /// Idempotency key.
@@ -52,18 +54,18 @@ enum Targets {
 }
 
 impl Targets {
-    fn of(args: &KillArgs) -> Result<Self> {
+    fn from_args(args: &KillArgs) -> Result<Self> {
         match (args.targets.as_slice(), args.project.as_deref()) {
             ([], None | Some("")) => Err(Failure::usage("no runner is named")
-                .cause("kill takes runners, --project PROJECT or all")
+                .cause("`kill` needs runner names, --project PROJECT, or the word `all`")
                 .next("stratavore kill --help")),
             ([], Some(project)) => Ok(Self::Project(project.to_owned())),
-            // Older documentation uses the form `kill PROJECT --project`.
+            // Older documentation uses the form `kill PROJECT --project`. A `--project` without a value is parsed as "".
             ([project], Some("")) => Ok(Self::Project(project.clone())),
             ([all], None) if all == "all" => Ok(Self::All),
             (named, None) => Ok(Self::Named(named.to_vec())),
             (_, Some(_)) => Err(Failure::usage("runner names cannot be combined with --project")
-                .cause("a bulk kill takes every live runner of the project")
+                .cause("--project already selects every live runner of the project")
                 .next("stratavore kill --help")),
         }
     }
@@ -80,30 +82,32 @@ impl Targets {
 /// Kills the selected runners and waits until they have ended.
 ///
 /// # Errors
-/// Fails with exit code 8 when a process tree is not gone in time, and when the cluster refuses the request.
+/// Fails if the cluster refuses the request. Fails with exit code 8 if a process tree is not gone in time.
 pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
-    let targets = Targets::of(&args)?;
+    let targets = Targets::from_args(&args)?;
     if targets == Targets::All {
         refuse_ambiguous_all(app).await?;
     }
-    confirm(app, &args, &targets)?;
+    confirm_bulk_kill(app, &args, &targets)?;
     let timeout = app.globals.timeout.unwrap_or(TIMEOUT);
     let mut deadline = tokio::time::Instant::now() + timeout;
     let operation = format!("kill {}", targets.description());
     let answer = match request_kill(app, &targets, args.force, args.request_id).await {
-        Err(refused) if refused.reason() == TOO_MANY && !matches!(targets, Targets::Named(_)) => {
+        Err(refused) if refused.reason() == TOO_MANY_RUNNERS && !matches!(targets, Targets::Named(_)) => {
             kill_pending(app, &targets).await?;
+            // The time spent on the pending runners does not count towards the timeout.
             deadline = tokio::time::Instant::now() + timeout;
             request_kill(app, &targets, args.force, args.request_id).await?
         }
         answer => answer?,
     };
-    if args.force && answer.runners.iter().any(was_lost) {
-        view::print_message("a lost runner's record is closed; its process dies when its host returns");
+    if args.force && answer.runners.iter().any(was_ended_while_lost) {
+        view::print_message("a lost runner is now recorded as ended; its process dies when its host returns");
     }
     let mut stopping = StoppingRunners::new(answer.runners);
     if !stopping.all_ended() {
-        let waited = tokio::time::timeout_at(deadline, wait(app, &mut stopping)).await;
+        let waited = tokio::time::timeout_at(deadline, wait_until_ended(app, &mut stopping)).await;
+        // A timeout is ignored here, because `check_all_gone` reports the runners that have not ended.
         if let Ok(result) = waited {
             result?;
         }
@@ -119,10 +123,10 @@ async fn request_kill(
     app: &App,
     targets: &Targets,
     force: bool,
-    id: Option<Uuid>,
+    chosen_request_id: Option<Uuid>,
 ) -> Result<KillRunnersResponse> {
     app.client()?
-        .mutate(&format!("kill {}", targets.description()), id, async |channel, request_id| {
+        .mutate(&format!("kill {}", targets.description()), chosen_request_id, async |channel, request_id| {
             let mut request = KillRunnersRequest { request_id, force, ..Default::default() };
             match targets {
                 Targets::Named(names) => request.runners.clone_from(names),
@@ -134,30 +138,33 @@ async fn request_kill(
         .await
 }
 
-/// Kills the pending runners (those that have no host yet) when there are too many runners for one request. It lists them a page at a
-/// time, and sends one request for each project on the page.
+/// Kills the pending runners (those that have no host yet), so that the remaining runners fit into one request. It lists the
+/// pending runners a page at a time, and sends one request for each project on the page.
 async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
-    view::print_message("too many for one request: killing the pending runners first, in batches");
+    view::print_message(
+        "there are too many runners for one request: killing the pending runners first, in batches",
+    );
     let project = if let Targets::Project(project) = targets { project.clone() } else { String::new() };
     let filter = RunnerFilter { project, states: vec![RunnerState::Pending.into()], ..Default::default() };
     let (mut page_token, mut killed) = (String::new(), 0);
-    let (stale, force) = (false, false);
+    let (allow_stale, force) = (false, false);
     loop {
-        let page = crate::read::runners_page(app, &filter, stale, &page_token).await?;
-        let mut projects: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let page = crate::cluster_reads::fetch_runners_page(app, &filter, allow_stale, &page_token).await?;
+        let mut ids_by_project: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for runner in page.runners {
-            projects.entry(runner.project).or_default().push(runner.id);
+            ids_by_project.entry(runner.project).or_default().push(runner.id);
         }
         let mut reread_page = false;
-        for ids in projects.into_values() {
+        for ids in ids_by_project.into_values() {
             match request_kill(app, &Targets::Named(ids), force, None).await {
                 Ok(answer) => killed += answer.runners.len(),
                 // One of the runners has ended meanwhile, which fails the whole request. Read this page again.
                 Err(refused) if matches!(refused.reason(), "runner_ended" | "runner_not_found") => {
                     reread_page = true
                 }
-                // The user may see this project, but may not kill its runners. Skip it: `all` covers only projects where that is allowed.
-                Err(refused) if refused.exit() == Exit::Permission => {}
+                // The user is allowed to see this project, but not to kill its runners. Skip the project, because `kill all`
+                // covers only the runners that the user is allowed to kill.
+                Err(refused) if refused.exit_status() == Exit::Permission => {}
                 Err(refused) => return Err(refused),
             }
         }
@@ -171,27 +178,31 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
     }
 }
 
-/// Refuses `kill all` if a live runner is named `all`, which the first release allowed.
+/// Refuses `kill all` if a live runner is named `all`. The first release of Stratavore allowed that name.
 async fn refuse_ambiguous_all(app: &App) -> Result<()> {
     let filter = RunnerFilter { runners: vec!["all".into()], ..Default::default() };
-    let stale = true;
-    let (named, _) = crate::read::runners(app, &filter, stale).await.or_else(|failure| {
-        if failure.exit() == Exit::NotFound { Ok(Default::default()) } else { Err(failure) }
-    })?;
+    let allow_stale = true;
+    let (named, _) =
+        crate::cluster_reads::fetch_runners(app, &filter, allow_stale).await.or_else(|failure| {
+            if failure.exit_status() == Exit::NotFound { Ok(Default::default()) } else { Err(failure) }
+        })?;
     named.iter().find(|runner| !view::runner::is_ended(runner)).map_or(Ok(()), |runner| {
-        Err(Failure::new(Exit::Conflict, "\"all\" is ambiguous")
-            .cause("a live runner has that name")
-            .next(format!("name that one by its id, {}; others by their names, or by --project", runner.id)))
+        Err(Failure::new(Exit::Conflict, "\"all\" is ambiguous").cause("a live runner has that name").next(
+            format!(
+                "to kill that runner, use its id {}; to kill others, use their names or --project",
+                runner.id
+            ),
+        ))
     })
 }
 
-/// Whether the record shows a lost runner. `state_under_lost` is the last state that such a runner had reported.
-fn was_lost(runner: &Runner) -> bool {
-    runner.state() == RunnerState::Lost || runner.state_under_lost() != RunnerState::Unspecified
+/// Whether a forced kill has recorded the runner as ended while its host was unreachable.
+fn was_ended_while_lost(runner: &Runner) -> bool {
+    runner.reason == "closed_while_lost"
 }
 
-/// Asks for confirmation before a bulk kill, if the command runs interactively.
-fn confirm(app: &App, args: &KillArgs, targets: &Targets) -> Result<()> {
+/// Asks for confirmation before killing all runners or all runners of a project, if the command runs interactively.
+fn confirm_bulk_kill(app: &App, args: &KillArgs, targets: &Targets) -> Result<()> {
     match targets {
         Targets::Named(_) => Ok(()),
         Targets::Project(_) | Targets::All => {
@@ -200,9 +211,9 @@ fn confirm(app: &App, args: &KillArgs, targets: &Targets) -> Result<()> {
     }
 }
 
-async fn wait(app: &App, stopping: &mut StoppingRunners) -> Result<()> {
+async fn wait_until_ended(app: &App, stopping: &mut StoppingRunners) -> Result<()> {
     let filter = RunnerFilter { runners: stopping.ids(), include_ended: true, ..Default::default() };
-    let mut changes = Changes::new(app, filter);
+    let mut changes = RunnerChanges::new(app, filter);
     while !stopping.all_ended() {
         let change = changes.next().await?;
         for runner in change.runners {
@@ -215,13 +226,19 @@ async fn wait(app: &App, stopping: &mut StoppingRunners) -> Result<()> {
     Ok(())
 }
 
-/// The runners that were asked to stop, by id: each one's position in the cluster's answer, and its last seen record.
+/// The runners that were asked to stop, by id. Each value is the runner's position in the cluster's answer and its latest record.
 #[derive(Debug)]
 struct StoppingRunners(BTreeMap<String, (usize, Runner)>);
 
 impl StoppingRunners {
     fn new(runners: Vec<Runner>) -> Self {
-        Self(runners.into_iter().enumerate().map(|(at, runner)| (runner.id.clone(), (at, runner))).collect())
+        Self(
+            runners
+                .into_iter()
+                .enumerate()
+                .map(|(position, runner)| (runner.id.clone(), (position, runner)))
+                .collect(),
+        )
     }
 
     fn ids(&self) -> Vec<String> {
@@ -234,7 +251,8 @@ impl StoppingRunners {
         }
     }
 
-    /// Marks a runner as terminated when the cluster has removed its record: only records of ended runners are removed.
+    /// Handles the removal of a runner's record from the cluster. The runner counts as terminated, because the cluster removes
+    /// only the records of ended runners.
     fn mark_removed(&mut self, id: &str) {
         if let Some((_, runner)) = self.0.get_mut(id) {
             runner.set_state(RunnerState::Terminated);
@@ -247,21 +265,21 @@ impl StoppingRunners {
 
     fn runners(&self) -> Vec<Runner> {
         let mut ordered: Vec<&(usize, Runner)> = self.0.values().collect();
-        ordered.sort_by_key(|(at, _)| *at);
+        ordered.sort_by_key(|(position, _)| *position);
         ordered.into_iter().map(|(_, runner)| runner.clone()).collect()
     }
 
     /// Succeeds only if every runner has ended and left no process behind.
     fn check_all_gone(&self, operation: &str) -> Result<()> {
         let mut causes = Vec::new();
-        let mut lost = false;
+        let mut any_lost = false;
         for runner in self.runners() {
             let leftovers = runner.exit.as_ref().map(|exit| exit.leftovers.join(", ")).unwrap_or_default();
             if !view::runner::is_ended(&runner) {
                 let state = view::runner::state_word(runner.state());
                 let cause = format!("{} is still {state} {}", runner.name, runner.reason);
                 causes.push(cause.trim_end().to_owned());
-                lost |= runner.state() == RunnerState::Lost;
+                any_lost |= runner.state() == RunnerState::Lost;
             } else if !leftovers.is_empty() {
                 causes.push(format!(
                     "{} left processes behind that could not be ended: {leftovers}",
@@ -272,8 +290,8 @@ impl StoppingRunners {
         if causes.is_empty() {
             return Ok(());
         }
-        let next_step = if lost {
-            "stratavore hosts; a lost runner stops when its host returns, --force closes its record now"
+        let next_step = if any_lost {
+            "run `stratavore hosts`; a lost runner stops when its host returns, or use --force to record it as ended now"
         } else {
             "repeat with --force or a longer --timeout"
         };
@@ -300,16 +318,22 @@ mod tests {
     }
 
     #[test]
-    fn all_three_spellings_of_a_bulk_kill() {
-        assert_eq!(Targets::of(&args(&[], Some("demo"))).unwrap(), Targets::Project("demo".to_owned()));
-        assert_eq!(Targets::of(&args(&["demo"], Some(""))).unwrap(), Targets::Project("demo".to_owned()));
-        assert_eq!(Targets::of(&args(&["all"], None)).unwrap(), Targets::All);
+    fn arguments_select_a_project_all_runners_or_named_runners() {
         assert_eq!(
-            Targets::of(&args(&["a", "b"], None)).unwrap(),
+            Targets::from_args(&args(&[], Some("demo"))).unwrap(),
+            Targets::Project("demo".to_owned())
+        );
+        assert_eq!(
+            Targets::from_args(&args(&["demo"], Some(""))).unwrap(),
+            Targets::Project("demo".to_owned())
+        );
+        assert_eq!(Targets::from_args(&args(&["all"], None)).unwrap(), Targets::All);
+        assert_eq!(
+            Targets::from_args(&args(&["a", "b"], None)).unwrap(),
             Targets::Named(vec!["a".to_owned(), "b".to_owned()])
         );
         for wrong in [args(&[], Some("")), args(&["a"], Some("demo")), args(&["a", "b"], Some(""))] {
-            assert_eq!(Targets::of(&wrong).unwrap_err().exit(), Exit::Usage);
+            assert_eq!(Targets::from_args(&wrong).unwrap_err().exit_status(), Exit::Usage);
         }
     }
 
@@ -323,7 +347,7 @@ mod tests {
             StoppingRunners::new(vec![runner("b", RunnerState::Running), runner("a", RunnerState::Stopping)]);
         assert!(!stopping.all_ended());
         stopping.update(runner("a", RunnerState::Terminated));
-        assert_eq!(stopping.check_all_gone("kill b, a").unwrap_err().exit(), Exit::Timeout);
+        assert_eq!(stopping.check_all_gone("kill b, a").unwrap_err().exit_status(), Exit::Timeout);
         stopping.mark_removed("b");
         assert!(stopping.all_ended() && stopping.check_all_gone("x").is_ok());
         assert_eq!(stopping.runners().iter().map(|r| r.id.as_str()).collect::<Vec<_>>(), ["b", "a"]);
@@ -331,10 +355,10 @@ mod tests {
 
     #[test]
     fn leftover_processes_fail_the_kill_and_are_named() {
-        let mut left = runner("a", RunnerState::Terminated);
-        left.exit = Some(v1::Exit { leftovers: vec!["77 sleeper".to_owned()], ..Default::default() });
-        let failure = StoppingRunners::new(vec![left]).check_all_gone("kill a").unwrap_err();
-        assert_eq!(failure.exit(), Exit::Timeout);
+        let mut ended = runner("a", RunnerState::Terminated);
+        ended.exit = Some(v1::Exit { leftovers: vec!["77 sleeper".to_owned()], ..Default::default() });
+        let failure = StoppingRunners::new(vec![ended]).check_all_gone("kill a").unwrap_err();
+        assert_eq!(failure.exit_status(), Exit::Timeout);
         assert!(failure.render().contains("77 sleeper"), "{}", failure.render());
     }
 }

@@ -1,7 +1,8 @@
-//! The `launch` command, which starts runners and, on a terminal, attaches to the new runner. `resume`, `fork` and other commands
-//! that start runners share the functions that build and send the request.
+//! The `launch` command. It starts runners, which are commands that the cluster runs on its hosts. In an interactive terminal it
+//! then attaches to the new runner. The functions that build and send the request are also used by other commands that start
+//! runners, such as `resume` and `fork`.
 //!
-//! A runner that runs a coding agent belongs to a session, which is the agent's conversation together with its files.
+//! A runner that runs a coding agent belongs to a session, which is the coding agent's conversation together with its files.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -19,10 +20,10 @@ use crate::args::{Output, value};
 use crate::client;
 use crate::complete;
 use crate::errors::{Failure, Result};
-use crate::term::{kind, raw};
+use crate::term::{raw, term_variables};
 use crate::view;
 
-/// The most runners that one command may launch, because they must all fit into one Raft log entry.
+/// The maximum number of runners in one launch. All of them must fit into one Raft log entry.
 const COUNT_MAX: i64 = 1000;
 
 /// What happens to a runner whose host has lost contact with the cluster. `Keep` lets it run on. `Stop` stops it after the
@@ -33,7 +34,7 @@ pub(crate) enum OnDisconnect {
     Stop,
 }
 
-/// Whether the stdin of a command without a terminal stays open or is empty.
+/// The stdin of a runner that has no terminal: it stays open, or it is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Stdin {
     Open,
@@ -50,7 +51,8 @@ pub(crate) enum Restart {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LaunchArgs {
-    /// The project (stratavore projects). With --from it defaults to the name in .stratavore.yaml, else the directory's name.
+    /// The project; `stratavore projects` lists them. With --from DIR, the default is the name in DIR/.stratavore.yaml, or else
+    /// the name of DIR.
     #[arg(value_name = "PROJECT", required_unless_present_any = ["from", "file"], add = complete::projects())]
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) project: String,
@@ -65,29 +67,29 @@ pub(crate) struct LaunchArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
     /// Set an environment variable; without a value it is copied from this shell.
-    #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::env_var, action = ArgAction::Append)]
+    #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::parse_env_var, action = ArgAction::Append)]
     pub(crate) env: Vec<(String, String)>,
-    /// Directory on the host; by default the project's path.
+    /// Working directory on the host; by default the project's path.
     #[arg(long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
     /// Only on this host.
     #[arg(long, value_name = "HOST", add = complete::hosts())]
     pub(crate) host: Option<String>,
     /// Only on hosts with this label.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::pair, action = ArgAction::Append)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::parse_key_value, action = ArgAction::Append)]
     pub(crate) labels: Vec<(String, String)>,
     /// Slots (units of host capacity) that each runner takes.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) slots: u32,
     /// Reserve and limit CPU: 2, 0.5, 500m.
-    #[arg(long, value_name = "CORES", value_parser = value::cpu_milli)]
+    #[arg(long, value_name = "CORES", value_parser = value::parse_cpu_milli)]
     pub(crate) cpu: Option<u32>,
     /// Reserve and limit memory: 512M, 2G.
-    #[arg(long, value_name = "BYTES", value_parser = value::bytes)]
+    #[arg(long, value_name = "BYTES", value_parser = value::parse_size)]
     pub(crate) memory: Option<u64>,
     #[command(flatten)]
     pub(crate) constraints: constraints::ConstraintArgs,
-    /// `user`: run under your own account on the host, apart from colleagues. The default is the project's setting.
+    /// `user`: run under your own Unix account on the host, isolated from other users. The default is the project's setting.
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) isolation: Option<Isolation>,
     /// Use pipes instead of a terminal; stdout and stderr stay separate.
@@ -99,40 +101,41 @@ pub(crate) struct LaunchArgs {
     /// Do not attach.
     #[arg(short = 'd', long)]
     pub(crate) detach: bool,
-    /// When the host loses contact: keep running (default for plain commands), or stop and continue elsewhere (for agents).
+    /// What to do when the host loses contact with the cluster: keep running (the default for plain commands), or stop and
+    /// continue on another host (the default for coding agents).
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) on_disconnect: Option<OnDisconnect>,
     /// How long a runner with --on-disconnect stop keeps running after its host has lost contact.
-    #[arg(long, value_name = "DURATION", value_parser = value::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
     pub(crate) hold: Option<Duration>,
-    /// What happens when its command ends; on-failure and always imply --on-disconnect stop.
+    /// Whether to start the command again when it exits; on-failure and always imply --on-disconnect stop.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Restart::Never)]
     pub(crate) restart: Restart,
-    /// Refuse (exit 6) instead of queueing when quota or capacity is missing.
+    /// Fail with exit code 6 instead of queueing when there is not enough quota or capacity.
     #[arg(long)]
     pub(crate) no_queue: bool,
     /// Start nothing: say where each runner would go, or why it would wait and what would make it fit.
     #[arg(long, conflicts_with_all = ["at", "cron"])]
     pub(crate) dry_run: bool,
-    /// From -9 to 9: higher ones start first when capacity is short. Above 0 needs the operator role.
+    /// From -9 to 9: higher priorities start first when capacity is short. A priority above 0 needs the operator role.
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
     pub(crate) priority: i32,
     /// Start all --count runners at once, instead of each one as soon as it fits.
     #[arg(long)]
     pub(crate) together: bool,
     /// Stop the runner after this time.
-    #[arg(long, value_name = "DURATION", value_parser = value::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
     pub(crate) max_runtime: Option<Duration>,
     #[command(flatten)]
-    pub(crate) when: schedules::WhenArgs,
-    /// A YAML or JSON list with one entry for each runner. Its keys are the names of these options, and project, command and
-    /// task.
+    pub(crate) when: schedules::LaunchTimeArgs,
+    /// A YAML or JSON list with one entry for each runner. An entry's keys are the option names of this command, plus `project`,
+    /// `command` and `task`.
     #[arg(short = 'f', long, value_name = "FILE", conflicts_with_all = ["together", "at", "cron"])]
     pub(crate) file: Option<PathBuf>,
     /// Idempotency key: repeating a launch with the same key starts nothing new.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
-    /// The command; by default the project's, else the host's $SHELL.
+    /// The command; by default the project's command, or else the host's $SHELL.
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
 }
@@ -142,9 +145,9 @@ impl LaunchArgs {
     /// the directory's name.
     pub(super) fn fill_project_name(&mut self) -> Result<()> {
         if let Some(from) = self.session.from.as_deref().filter(|_| self.project.is_empty()) {
-            let tree = crate::session::tree::uploadable_directory(from)?;
-            let name = tuning::read(&tree)?.name.replace('/', "-");
-            self.project = new::name_of(if name.is_empty() { &tree } else { name.as_ref() })?;
+            let dir = crate::session::tree::check_uploadable_directory(from)?;
+            let name = tuning::read_project_file(&dir)?.name.replace('/', "-");
+            self.project = new::project_name_for_dir(if name.is_empty() { &dir } else { name.as_ref() })?;
         }
         Ok(())
     }
@@ -154,7 +157,8 @@ impl LaunchArgs {
     }
 }
 
-/// Launches the runners. Returns when the cluster has committed the launch or, if the command attaches, when the user detaches.
+/// Launches the runners. Returns when the cluster has committed the launch or, if this function attaches to the runner, when the
+/// user detaches.
 ///
 /// # Errors
 /// Fails when the cluster refuses the launch, or when the attach fails.
@@ -166,17 +170,23 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
     if args.dry_run {
         return Box::pin(dry_run::run(app, &[args])).await;
     }
+    // With `--at` or `--cron`, the request is stored as a schedule, and the cluster launches the runners later.
     if args.when.is_scheduled() {
-        return Box::pin(schedules::create(app, &args.when, args.request_id, request(app, &args).await?))
-            .await;
+        return Box::pin(schedules::create(
+            app,
+            &args.when,
+            args.request_id,
+            build_request(app, &args).await?,
+        ))
+        .await;
     }
-    let should_attach = attaches(app, &args);
-    let answer = commit(app, &args).await?;
-    finish(app, answer, should_attach).await
+    let should_attach = will_attach(app, &args);
+    let response = build_and_send(app, &args).await?;
+    print_or_attach(app, response, should_attach).await
 }
 
-/// Whether the command attaches to the runner after launching it.
-pub(crate) fn attaches(app: &App, args: &LaunchArgs) -> bool {
+/// Whether to attach to the runner after launching it.
+pub(crate) fn will_attach(app: &App, args: &LaunchArgs) -> bool {
     !args.detach
         && !args.dry_run
         && !args.when.is_scheduled()
@@ -193,34 +203,43 @@ pub(crate) fn is_interactive_output(app: &App) -> bool {
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersResponse> {
-    send(app, &format!("launch in {}", args.project), args.request_id, &request(app, args).await?).await
+pub(crate) async fn build_and_send(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersResponse> {
+    send(app, &format!("launch in {}", args.project), args.request_id, &build_request(app, args).await?).await
 }
 
 /// Builds the launch request. Its request id stays empty until [`send`] fills it in.
-pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
-    let window = raw::window_size().filter(|_| attaches(app, args) && args.has_terminal());
-    let mut spec = spec(args, window.unwrap_or_default())?;
+pub(super) async fn build_request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
+    let window = raw::window_size().filter(|_| will_attach(app, args) && args.has_terminal());
+    let mut spec = build_spec(args, window.unwrap_or_default())?;
+    // `--god=REASON` lets an operator exceed quotas and budgets. `spec.god` holds the reason, and is empty without that option.
     spec.god = god_reason(app)?;
     if let Some(from) = &args.session.from {
-        // The launch carries the settings of `.stratavore.yaml`. With `--god`, a file that cannot be read is ignored.
-        spec.file = match tuning::read(&crate::session::tree::uploadable_directory(from)?) {
-            Err(_) if !spec.god.is_empty() => None,
-            file => Some(tuning::to_proto(file?)),
-        };
+        // `--from DIR` uploads a local directory as the session's files. That directory's `.stratavore.yaml` is the *project
+        // file*, which holds settings such as quotas. A launch with `--god` is exempt from quotas, so it can go ahead even if the
+        // project file cannot be read.
+        let project_file =
+            match tuning::read_project_file(&crate::session::tree::check_uploadable_directory(from)?) {
+                Err(_) if !spec.god.is_empty() => None,
+                file => Some(tuning::project_file_to_proto(file?)),
+            };
+        spec.file = project_file;
     }
-    // Pass on this terminal's `TERM` and `COLORTERM`. They are left out with `--request-id`, because a request that is repeated from
-    // another terminal must be identical.
+    // Pass on this terminal's `TERM` and `COLORTERM`. They are left out with `--request-id`, because a request that is repeated
+    // from another terminal must be identical.
     if window.is_some() && args.request_id.is_none() {
-        spec.env.splice(..0, kind::variables(crate::session::variable));
+        spec.env.splice(..0, term_variables::terminal_variables(crate::session::env_variable));
     }
+    // Add a session to `spec` if the launch needs one. `agent_kind` says which coding agent will run, and is `Kind::Command` for
+    // a plain command.
     let agent_kind = Box::pin(session_args::prepare_session(app, args, &mut spec)).await?;
-    // Apply the options that tune the coding agent. If the project is missing, skip this so that the launch itself reports
-    // that error.
-    if args.tuning.needs_agent() && crate::read::project_for_launch(app, &args.project).await?.is_some() {
+    // Apply the options that only a coding agent can use, such as `--model`. If the project does not exist, skip this step, so
+    // that the launch itself reports the missing project.
+    if args.tuning.needs_coding_agent()
+        && crate::cluster_reads::fetch_project_for_launch(app, &args.project).await?.is_some()
+    {
         args.tuning.apply(agent_kind, &mut spec)?;
     }
-    // Unlike a plain command, a coding agent by default continues on another host when its own loses contact.
+    // Unlike a plain command, a coding agent by default continues on another host when its current host loses contact.
     if agent_kind != stratavore_adapter::Kind::Command && args.on_disconnect.is_none() {
         spec.set_on_disconnect(v1::OnDisconnect::Stop);
     }
@@ -234,7 +253,7 @@ pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunner
     })
 }
 
-/// Returns the reason given with `--god`, the flag that lets an operator exceed quotas and budgets. Without the flag it is empty.
+/// Returns the reason given with `--god`, or an empty string if that option was not given.
 pub(super) fn god_reason(app: &App) -> Result<String> {
     match app.globals.god.as_deref().map(str::trim) {
         Some("") => Err(Failure::usage("--god needs a reason")
@@ -245,36 +264,41 @@ pub(super) fn god_reason(app: &App) -> Result<String> {
 }
 
 /// Sends a launch request, and checks that the node has honoured its isolation and placement options. `operation` names the
-/// action in error messages, and `id` is the request id that the user gave, if any.
+/// action in error messages, and `user_request_id` is the value of `--request-id`, if any.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn send(
     app: &App,
     operation: &str,
-    id: Option<Uuid>,
+    user_request_id: Option<Uuid>,
     request: &LaunchRunnersRequest,
 ) -> Result<LaunchRunnersResponse> {
     let call = async |channel, request_id| {
         client::runners(channel).launch_runners(LaunchRunnersRequest { request_id, ..request.clone() }).await
     };
-    let answer = Box::pin(app.client()?.mutate(operation, id, call)).await?;
-    tuning::print_notes(&answer.notes);
-    // A node of the first release ignores fields that it does not know.
+    let response = Box::pin(app.client()?.mutate(operation, user_request_id, call)).await?;
+    tuning::print_notes(&response.notes);
+    // A node that runs Stratavore's first release does not know the isolation and placement options, and silently ignores them.
+    // Detect that by comparing the request with the runners that the node returned.
     let ignored_option = |runner: &v1::Runner| {
         let (asked, got) = (request.spec.as_ref()?, runner.spec.as_ref()?);
-        let isolation = asked.isolation() == v1::Isolation::User && got.isolation() != v1::Isolation::User;
-        let constraints = asked.constraints.is_some() && got.constraints.is_none();
-        [(isolation, "isolation"), (constraints, "its resources and conditions")]
-            .into_iter()
-            .find(|(is_missing, _)| *is_missing)
+        let lacks_isolation =
+            asked.isolation() == v1::Isolation::User && got.isolation() != v1::Isolation::User;
+        let lacks_constraints = asked.constraints.is_some() && got.constraints.is_none();
+        [
+            (lacks_isolation, "isolation"),
+            (lacks_constraints, "the requested resources and placement conditions"),
+        ]
+        .into_iter()
+        .find(|(is_missing, _)| *is_missing)
     };
-    match answer.runners.iter().find_map(|runner| Some((&runner.name, ignored_option(runner)?.1))) {
-        None => Ok(answer),
-        Some((name, what)) => {
-            Err(Failure::new(crate::errors::Exit::Generic, format!("{name} was launched without {what}"))
+    match response.runners.iter().find_map(|runner| Some((&runner.name, ignored_option(runner)?.1))) {
+        None => Ok(response),
+        Some((name, option)) => {
+            Err(Failure::new(crate::errors::Exit::Generic, format!("{name} was launched without {option}"))
                 .cause("the node runs a release that does not know these options")
-                .next(format!("stratavore kill {name}, then update the nodes")))
+                .next(format!("run `stratavore kill {name}`, then update the nodes")))
         }
     }
 }
@@ -283,38 +307,46 @@ pub(crate) async fn send(
 ///
 /// # Errors
 /// Fails when stdout is closed, or when the attach fails.
-pub(crate) async fn finish(
+pub(crate) async fn print_or_attach(
     app: &App,
-    answer: LaunchRunnersResponse,
+    response: LaunchRunnersResponse,
     should_attach: bool,
 ) -> Result<ExitCode> {
-    let queued = &answer.queued_reason;
-    if let Some(runner) = answer.runners.first().filter(|_| queued == "no_host") {
+    let queued_reason = &response.queued_reason;
+    if let Some(runner) = response.runners.first().filter(|_| queued_reason == "no_host") {
+        // The hosts might lack the coding agent that the runner needs, so say how to install it.
         explain::print_install_hint(runner);
     }
-    if should_attach && let [runner] = answer.runners.as_slice() {
-        if !queued.is_empty() {
+    if should_attach && let [runner] = response.runners.as_slice() {
+        if !queued_reason.is_empty() {
             view::print_message(&format!(
-                "{} waits: {queued}; why: stratavore explain {}",
+                "{} waits: {queued_reason}; run `stratavore explain {}` for details",
                 runner.name, runner.name
             ));
         }
-        let attach = Box::pin(attach::to_launched(app, runner, !queued.is_empty()));
+        let attach = Box::pin(attach::attach_to_launched(app, runner, !queued_reason.is_empty()));
+        // The runner's output has scrolled away the launch's warnings, so print them again after the user detaches.
         return attach.await.inspect(|_| tuning::repeat_warnings());
     }
     let verbose = false;
-    view::runner::print(app.output(), &answer.runners, verbose)?;
-    if !queued.is_empty() && app.output() == Output::Table {
-        let waiting =
-            answer.runners.iter().find(|runner| !runner.reason.is_empty()).or_else(|| answer.runners.first());
-        let first = waiting.map_or("", |runner| runner.name.as_str());
-        view::print_message(&format!("queued: {queued}; why: stratavore explain {first}"));
+    view::runner::print(app.output(), &response.runners, verbose)?;
+    if !queued_reason.is_empty() && app.output() == Output::Table {
+        let waiting = response
+            .runners
+            .iter()
+            .find(|runner| !runner.reason.is_empty())
+            .or_else(|| response.runners.first());
+        let waiting_name = waiting.map_or("", |runner| runner.name.as_str());
+        view::print_message(&format!(
+            "queued: {queued_reason}; run `stratavore explain {waiting_name}` for details"
+        ));
     }
     OK
 }
 
-/// Converts the arguments to the description of a runner. The fields that need I/O are left empty for [`request`] to fill in.
-pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
+/// Converts the arguments to the description of a runner. The fields that need I/O are left empty for [`build_request`] to fill
+/// in.
+pub(super) fn build_spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
     args.tuning.check()?;
     let restart = match args.restart {
         Restart::Never => v1::RestartPolicy::Never,
@@ -358,6 +390,7 @@ pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSp
         together: args.together,
         god: String::new(),
         token_limit: 0,
+        // This is the project file (`.stratavore.yaml`), not the `--file` option.
         file: None,
         isolation: isolation::to_proto(args.isolation),
         max_runtime_ms: args
@@ -374,13 +407,13 @@ mod tests {
 
     use super::*;
     use crate::cmd::{Action, Command};
+    use crate::command_line::parse;
     use crate::errors::Exit;
-    use crate::line::parse;
 
     fn spec_of(line: &str) -> Result<RunnerSpec> {
         let words = std::iter::once("stratavore").chain(line.split_whitespace()).map(OsString::from);
         let Action::Command(Command::Launch(args)) = parse(words).unwrap().action else { panic!("{line}") };
-        spec(&args, v1::WindowSize::default())
+        build_spec(&args, v1::WindowSize::default())
     }
 
     #[test]
@@ -393,10 +426,10 @@ mod tests {
     }
 
     #[test]
-    fn restarting_implies_stop_and_contradicts_keep() {
+    fn a_restart_policy_implies_stop_on_disconnect_and_conflicts_with_keep() {
         assert_eq!(spec_of("launch demo --restart always").unwrap().on_disconnect(), v1::OnDisconnect::Stop);
         let refused = spec_of("launch demo --restart on-failure --on-disconnect keep").unwrap_err();
-        assert_eq!(refused.exit(), Exit::Usage);
+        assert_eq!(refused.exit_status(), Exit::Usage);
         assert!(spec_of("launch demo --restart on-failure --on-disconnect stop").is_ok());
     }
 

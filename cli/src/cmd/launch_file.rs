@@ -1,5 +1,8 @@
-//! `launch -f FILE`, which launches one runner for each entry of a YAML or JSON list. An entry's keys are turned into options and
-//! appended to the typed command line, so the same clap parser handles both, and the entry overrides what was typed.
+//! Implements `stratavore launch -f FILE`, which launches one runner (a command that the cluster runs) for each entry of a YAML
+//! or JSON list. An entry's keys are turned into options and appended to the command line that the user typed. The result is
+//! parsed by clap like any other command line, and the entry's options override the user's.
+//!
+//! An entry can also have a `task`, which is the prompt for a coding agent such as Claude Code.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,7 +11,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 use serde_json::Value;
-use stratavore_adapter::{Kind, recognise};
+use stratavore_adapter::{Kind, recognise_kind};
 use stratavore_settings::{file, tilde};
 use uuid::Uuid;
 
@@ -17,12 +20,12 @@ use super::{OK, dry_run};
 use crate::app::App;
 use crate::args::Globals;
 use crate::errors::{Failure, Result};
-use crate::{read, view};
+use crate::{cluster_reads, view};
 
 const ENTRIES_MAX: usize = 1000;
 
-/// Options that apply to the whole command, and so are not allowed as keys of an entry.
-const COMMAND_WIDE_OPTIONS: [&str; 7] =
+/// Options that apply to the `launch` invocation as a whole, and so are not allowed as keys of an entry.
+const INVOCATION_WIDE_OPTIONS: [&str; 7] =
     ["file", "dry-run", "at", "cron", "time-zone", "request-id", "detach"];
 
 type Entry = BTreeMap<String, Value>;
@@ -30,7 +33,7 @@ type Entry = BTreeMap<String, Value>;
 #[derive(Parser)]
 #[command(args_override_self = true)]
 struct EntryCommandLine {
-    /// The first argument, which is either `launch` or the project's name.
+    /// The first argument: either `launch`, or the project's name in the shorthand `stratavore PROJECT`.
     first: String,
     #[command(flatten)]
     globals: Globals,
@@ -39,58 +42,67 @@ struct EntryCommandLine {
 }
 
 /// Validates all entries, and then launches them in order.
-pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<ExitCode> {
-    let invalid = |why: String| {
+pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Result<ExitCode> {
+    let invalid_file = |cause: String| {
         Failure::usage(format!("cannot use {}", path.display()))
-            .cause(why)
-            .next("correct it; nothing was launched")
+            .cause(cause)
+            .next("correct the file; nothing was launched")
     };
-    // The typed command line up to `--`, with `~` expanded in paths.
-    let line: Vec<_> = tilde::arguments().into_iter().take_while(|word| word != "--").collect();
+    // The user's command line up to `--`, with `~` expanded in paths.
+    let command_line: Vec<_> =
+        tilde::expanded_arguments().into_iter().take_while(|word| word != "--").collect();
     let mut launches = Vec::new();
-    for (number, entry) in (1_u128..).zip(entries(path).map_err(invalid)?) {
-        let invalid = |why| invalid(format!("entry {number}: {why}"));
-        let (mut args, task) = arguments(typed, &line, entry).map_err(invalid)?;
+    for (number, entry) in (1_u128..).zip(read_entries(path).map_err(invalid_file)?) {
+        let invalid_entry = |cause| invalid_file(format!("entry {number}: {cause}"));
+        let (mut args, task) = merge_entry(user_args, &command_line, entry).map_err(invalid_entry)?;
+        // Every runner belongs to a project. If none is named, the name can come from the directory given with `--from`.
         args.fill_project_name()?;
         if args.project.is_empty() {
-            return Err(invalid("neither it nor the command line names a project".into()));
+            return Err(invalid_entry("neither the entry nor the command line names a project".into()));
         }
-        // The spec is built here only to check the arguments.
-        launch::spec(&args, Default::default())?;
-        let project = read::project_for_launch(app, &args.project).await?;
+        // Build the runner's specification only to validate the arguments.
+        launch::build_spec(&args, Default::default())?;
+        let project = cluster_reads::fetch_project_for_launch(app, &args.project).await?;
+        // A launch with `--from DIR` uploads that directory, and creates the project if it is missing.
         if project.is_none() && args.session.from.is_none() {
-            return Err(invalid(format!("there is no project {}", args.project)));
+            return Err(invalid_entry(format!("there is no project {}", args.project)));
         }
         if let Some(task) = task {
-            add_task(&mut args, project.unwrap_or_default().command, task).map_err(invalid)?;
+            add_task(&mut args, project.unwrap_or_default().command, task).map_err(invalid_entry)?;
         }
         launches.push((number, args));
     }
-    if typed.dry_run {
+    if user_args.dry_run {
         return dry_run::run(app, &launches.into_iter().map(|(_, args)| args).collect::<Vec<_>>()).await;
     }
-    let (id, mut launched) = (typed.request_id.unwrap_or_else(Uuid::now_v7), Vec::new());
+    let (base_request_id, mut launched) = (user_args.request_id.unwrap_or_else(Uuid::now_v7), Vec::new());
     for (number, args) in launches {
         let args = LaunchArgs {
-            // Each entry's request id is derived from `id`, so that repeating the command launches no entry twice.
-            request_id: Some(Uuid::from_u128(id.as_u128() ^ (number << 48))),
+            // The cluster executes each request id only once. An entry's id is derived from `base_request_id`, so repeating the
+            // invocation with the same `--request-id` launches no entry twice. The shift keeps the entry number within the random
+            // bits of the UUID.
+            request_id: Some(Uuid::from_u128(base_request_id.as_u128() ^ (number << 48))),
             detach: true,
             ..args
         };
-        let answer = launch::commit(app, &args).await.inspect_err(|_| {
-            view::print_message(&format!("entry {number} failed, but those before it were launched; repeat with --request-id {id} to launch only the rest"));
+        let response = launch::build_and_send(app, &args).await.inspect_err(|_| {
+            view::print_message(&format!(
+                "entry {number} failed, but those before it were launched; \
+                 repeat with --request-id {base_request_id} to launch only the rest"
+            ));
         });
-        launched.extend(answer?.runners);
+        launched.extend(response?.runners);
     }
     let verbose = false;
     view::runner::print(app.output(), &launched, verbose)?;
     OK
 }
 
-fn entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
+fn read_entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let path = if path == "-" { Path::new("/dev/stdin") } else { path };
-    let text = file::read(path).map_err(|error| error.to_string())?.ok_or("it is larger than 1 MiB")?;
-    // Keep values such as `yes` (a program) and `007` (a name) as strings.
+    let text = file::read(path).map_err(|error| error.to_string())?.ok_or("the file is larger than 1 MiB")?;
+    // Keep values such as `yes` and `007` as strings, instead of reading them as a boolean and a number. They can be a program's
+    // or a runner's name.
     let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, leading_zero_numbers_as_strings: true, underscored_numbers_as_strings: true };
     let document = serde_saphyr::from_str_with_options(&text, options)
         .map_err(|error| error.render_with_formatter(&serde_saphyr::UserMessageFormatter))?;
@@ -99,25 +111,25 @@ fn entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let entries: Vec<_> = entries.into_iter().flatten().collect();
     match entries.len() {
         1..=ENTRIES_MAX => Ok(entries),
-        count => Err(format!("it has {count} entries; 1 to {ENTRIES_MAX} are allowed")),
+        count => Err(format!("the file has {count} entries; 1 to {ENTRIES_MAX} are allowed")),
     }
 }
 
-/// Combines the typed command line with one entry. Returns the launch arguments and the entry's `task` text.
-fn arguments(
-    typed: &LaunchArgs,
-    line: &[OsString],
+/// Combines the user's command line with one entry. Returns the launch arguments and the entry's `task` text.
+fn merge_entry(
+    user_args: &LaunchArgs,
+    command_line: &[OsString],
     entry: Entry,
 ) -> std::result::Result<(LaunchArgs, Option<String>), String> {
-    let (mut project, mut command, mut task, mut line) =
-        (typed.project.clone(), typed.command.clone(), None, line.to_vec());
-    let launch_grammar = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
+    let (mut project, mut command, mut task, mut command_line) =
+        (user_args.project.clone(), user_args.command.clone(), None, command_line.to_vec());
+    let launch_parser = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
     for (key, value) in entry.into_iter().filter(|(_, value)| !value.is_null()) {
         let key = key.to_lowercase().replace('_', "-");
         let option_values = option_values(&key, &value)?;
-        let option = launch_grammar
+        let option = launch_parser
             .get_arguments()
-            .find(|arg| arg.get_long() == Some(&key) && !COMMAND_WIDE_OPTIONS.contains(&key.as_str()));
+            .find(|arg| arg.get_long() == Some(&key) && !INVOCATION_WIDE_OPTIONS.contains(&key.as_str()));
         match (key.as_str(), option) {
             ("project", _) => project = option_values.concat(),
             ("task", _) => {
@@ -126,52 +138,54 @@ fn arguments(
             ("command", _) if value.is_array() => command = option_values,
             ("command", _) => return Err("the command must be a list, like [make, test]".into()),
             (_, Some(option)) if option.get_action().takes_values() => {
-                line.extend(option_values.iter().map(|text| format!("--{key}={text}").into()))
+                command_line.extend(option_values.iter().map(|text| format!("--{key}={text}").into()))
             }
             (_, Some(_)) => match option_values.concat().to_lowercase().as_str() {
-                "true" | "yes" => line.push(format!("--{key}").into()),
-                "false" | "no" => line.retain(|word| *word != *format!("--{key}")),
+                "true" | "yes" => command_line.push(format!("--{key}").into()),
+                "false" | "no" => command_line.retain(|word| *word != *format!("--{key}")),
                 _ => return Err(format!("{key} must be true or false")),
             },
             (_, None) => {
                 return Err(format!(
-                    "{key} is not a key of an entry; `stratavore launch --help` has the options"
+                    "{key} is not a key that an entry can have; run `stratavore launch --help` to see the options"
                 ));
             }
         }
     }
-    // The typed line still has `--file`, which must not conflict with the options that the entry adds.
-    let grammar = EntryCommandLine::command()
+    // The command line still contains `--file`, which clap normally refuses in combination with `--together`. Remove the conflict
+    // rules of `--file`, because an entry is allowed to add `--together`.
+    let parser = EntryCommandLine::command()
         .mut_arg("file", |file| file.conflicts_with(clap::builder::Resettable::Reset));
-    let parsed = grammar
-        .try_get_matches_from(tilde::in_options(line))
+    let parsed = parser
+        .try_get_matches_from(tilde::in_options(command_line))
         .and_then(|matches| LaunchArgs::from_arg_matches(&matches));
     let parsed = parsed
         .map_err(|error| error.to_string().split("\n\n").next().unwrap_or_default().replace("error: ", ""))?;
     Ok((LaunchArgs { project, command, ..parsed }, task))
 }
 
-/// Converts an entry's value to option values. A list gives one for each item, and a map gives `KEY=VALUE` pairs for `env` and
-/// `label`.
+/// Converts the value of one key of an entry to option values. A list gives one option value for each item. A map, as used for
+/// `env` and `label`, gives `KEY=VALUE` pairs.
 fn option_values(key: &str, value: &Value) -> std::result::Result<Vec<String>, String> {
-    let text = |value: &Value| match value {
+    let to_text = |value: &Value| match value {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(_) => Ok(value.to_string()),
-        // Other floats must be quoted, because a version such as 3.10 would become 3.1.
+        // Only `cpu` accepts an unquoted float. Elsewhere a float must be quoted, because a version such as 3.10 would become
+        // 3.1.
         Value::Number(number) if !number.is_f64() || key == "cpu" => Ok(number.to_string()),
         _ => Err(format!("a value of {key} needs quotes")),
     };
     match value {
-        Value::Array(items) => items.iter().map(text).collect(),
+        Value::Array(items) => items.iter().map(to_text).collect(),
         Value::Object(pairs) => {
-            pairs.iter().map(|(name, value)| Ok(format!("{name}={}", text(value)?))).collect()
+            pairs.iter().map(|(name, value)| Ok(format!("{name}={}", to_text(value)?))).collect()
         }
-        one => Ok(vec![text(one)?]),
+        scalar => Ok(vec![to_text(scalar)?]),
     }
 }
 
-/// Appends the task as the command's last argument. For Claude Code and Codex it also adds the option that makes them do the task
-/// and exit.
+/// Appends the task as the last argument of the runner's command. For the coding agents Claude Code and Codex, this also adds the
+/// argument that makes them do the task and exit.
 fn add_task(
     args: &mut LaunchArgs,
     project_command: Vec<String>,
@@ -182,10 +196,10 @@ fn add_task(
         *command = args.session.agent.map_or(project_command, Kind::default_command);
     }
     if command.is_empty() {
-        return Err("a task needs an agent or a command, and the project has none".into());
+        return Err("a task needs a coding agent or a command, and the project has no default command".into());
     }
-    // The spellings of the argument that makes the program do one task and exit.
-    let spellings: &[&str] = match recognise(command) {
+    // The spellings of the argument that makes the coding agent do one task and exit.
+    let spellings: &[&str] = match recognise_kind(command) {
         Kind::Claude => &["-p", "--print"],
         Kind::Codex => &["exec", "e"],
         _ => &[],
@@ -194,7 +208,7 @@ fn add_task(
         if !command.iter().any(|given| spellings.contains(&given.as_str())) {
             command.push((*word).into());
         }
-        // A task may begin with a hyphen.
+        // Without `--`, a task that begins with a hyphen would be read as an option.
         command.push("--".into());
     }
     command.push(task);

@@ -1,4 +1,5 @@
-//! The `limits` command, which shows the rate limits that the model providers last reported for each provider account.
+//! The `limits` command. It shows the rate limits that providers of language models, such as Anthropic, last reported for each
+//! account that the cluster uses with them.
 
 use std::process::ExitCode;
 
@@ -10,7 +11,9 @@ use crate::errors::Result;
 use crate::{client, view};
 
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
+    // The gRPC service for budgets also serves the rate limits.
     let call = async |channel| client::budgets(channel).list_limits(ListLimitsRequest {}).await;
-    view::spending::limits(app.output(), &app.client()?.read("list the limits", call).await?.accounts)?;
+    let response = app.client()?.read("list the limits", call).await?;
+    view::spending::print_limits(app.output(), &response.accounts)?;
     OK
 }

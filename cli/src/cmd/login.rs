@@ -1,8 +1,8 @@
-//! The `login` command. It exchanges a single-use join token for a user certificate, and saves the result as a context (a named
-//! login to a cluster).
+//! The `login` command. It redeems a join token, a single-use secret that an administrator creates: the cluster exchanges the
+//! token for a user certificate. The command saves the result as a context (a named login to a cluster).
 //!
-//! The new key is written to disk before the token is sent. If the reply is lost, a repeated login uses the same key, and the
-//! cluster gives the same answer although the token is used up.
+//! The command generates the user's private key, and writes it to disk before it sends the token. If the reply is lost, a
+//! repeated login uses the same key. The cluster recognises that key and repeats its reply, although the token is used up.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,8 +11,8 @@ use clap::Args;
 use stratavore_certs::{Credentials, JoinToken, KeyPair, Role, tls};
 use stratavore_proto::v1::join_service_client::JoinServiceClient;
 use stratavore_proto::v1::{JoinRequest, JoinResponse};
-use stratavore_settings::chain;
 use stratavore_settings::context::{Context, Contexts};
+use stratavore_settings::format_error_chain;
 
 use super::OK;
 use crate::app::App;
@@ -28,19 +28,19 @@ const NAME_CHARS_MAX: usize = 63;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LoginArgs {
-    /// Join address of any node; the port is 50054 by default.
+    /// Address at which any node accepts logins; the port is 50054 by default.
     #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
-    /// File with the token; `-` reads standard input. Without it: $STRATAVORE_TOKEN.
+    /// File with the token; `-` reads standard input. By default the token is read from $STRATAVORE_TOKEN.
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Name of the context to write; by default the cluster's id.
+    /// Name of the context to write; by default the first 8 digits of the cluster's id.
     #[arg(long, value_name = "CONTEXT")]
     pub(crate) name: Option<String>,
-    /// User name to ask for; by default $USER, or a free name if that is taken.
+    /// User name to ask for; by default $USER. If $USER is taken, the cluster picks a name.
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Replace a context of that name.
+    /// Replace the context if one with the same name exists.
     #[arg(long)]
     pub(crate) replace: bool,
 }
@@ -48,44 +48,48 @@ pub(crate) struct LoginArgs {
 /// Redeems the token and writes the context.
 ///
 /// # Errors
-/// Fails when the token is invalid, when a context of that name exists, or when the cluster refuses the login.
+/// Fails when the token is invalid, when the context already exists and `--replace` is not given, or when the cluster refuses the
+/// login.
 pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     for server in &mut args.server {
-        *server = stratavore_join::with_port(server, stratavore_join::PORT);
+        *server = stratavore_join::with_default_port(server, stratavore_join::PORT);
         check_endpoint(server).map_err(|failure| {
             failure.cause("write a server as HOST or HOST:PORT").next("give --server HOST:50054")
         })?;
     }
     let token = read_token(&args)?;
-    let file = contexts_file(&app.globals)?;
+    let contexts_path = contexts_file(&app.globals)?;
+    // The cluster prefix is the first 8 digits of the cluster's id.
     let name = args.name.clone().unwrap_or_else(|| token.cluster_prefix().to_owned());
-    refuse_overwrite(&file, &name, args.replace)?;
-    let key_file = key_file(&file, &token);
+    refuse_overwrite(&contexts_path, &name, args.replace)?;
+    let key_file = temporary_key_path(&contexts_path, &token);
     create_private_dir(key_file.parent())?;
     let key = KeyPair::load_or_generate(&key_file).map_err(|error| {
         Failure::new(Exit::Generic, "cannot load or create a key")
-            .cause(chain(&error))
+            .cause(format_error_chain(&error))
             .next("check the directory's permissions")
     })?;
-    let answer = match redeem(app, &args, &token, &key).await {
-        Ok(answer) => answer,
+    let response = match redeem(app, &args, &token, &key).await {
+        Ok(response) => response,
         Err(failure) => {
-            // A refusal is final; the key is needed again only when the reply may have been lost.
-            if !matches!(failure.exit(), Exit::Unreachable | Exit::Timeout) {
+            // Keep the key only if the reply might have been lost. After any other failure, a repeated login does not need it.
+            if !matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout) {
                 std::fs::remove_file(&key_file).ok();
             }
             return Err(failure);
         }
     };
-    let context = context_from(&answer, key)?;
+    let context = context_from_response(&response, key)?;
     let make_current = true;
-    let saved = Contexts::edit(&file, |contexts| contexts.put(&name, context, make_current));
-    saved.map_err(|error| Failure::new(Exit::Generic, "cannot write the context").cause(chain(&error)))?;
+    let saved = Contexts::edit(&contexts_path, |contexts| contexts.put(&name, context, make_current));
+    saved.map_err(|error| {
+        Failure::new(Exit::Generic, "cannot write the context").cause(format_error_chain(&error))
+    })?;
     // The key is in the context now; a leftover file would only be a second copy of it.
     std::fs::remove_file(&key_file).ok();
     view::print_message(&format!(
         "logged in to cluster {} as {} (context {name})",
-        answer.cluster_id, answer.name
+        response.cluster_id, response.name
     ));
     view::print_message("next: stratavore status");
     OK
@@ -93,26 +97,27 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
 
 fn read_token(args: &LoginArgs) -> Result<JoinToken> {
     let token = match (&args.token_file, std::env::var(TOKEN_VARIABLE)) {
-        (Some(file), _) => JoinToken::read(file).map_err(|error| chain(&error)),
+        (Some(file), _) => JoinToken::read(file).map_err(|error| format_error_chain(&error)),
         (None, Ok(text)) if !text.is_empty() => JoinToken::find(&text).map_err(|error| error.to_string()),
         (None, _) => Err(format!("neither --token-file nor {TOKEN_VARIABLE} is given")),
     };
     let token = token.map_err(|why| {
         Failure::usage("there is no token to log in with").cause(why).next(
-            "ask for a token (stratavore token create --role user), then pass it with --token-file FILE",
+            "ask an administrator to run `stratavore token create --role user`, then pass the token with --token-file FILE",
         )
     })?;
     if token.role() != Role::User {
         return Err(Failure::usage(format!("this token is for a {}, not for a person", token.role()))
             .cause("a token is for one role: node, host or user")
-            .next("stratavore token create --role user"));
+            .next("ask an administrator to run `stratavore token create --role user`"));
     }
     Ok(token)
 }
 
 fn refuse_overwrite(file: &Path, name: &str, replace: bool) -> Result<()> {
-    let contexts = Contexts::load(file)
-        .map_err(|error| Failure::new(Exit::Generic, "cannot read the contexts").cause(chain(&error)))?;
+    let contexts = Contexts::load(file).map_err(|error| {
+        Failure::new(Exit::Generic, "cannot read the contexts").cause(format_error_chain(&error))
+    })?;
     if contexts.contexts.contains_key(name) && !replace {
         return Err(Failure::new(Exit::Conflict, format!("context {name} already exists"))
             .cause("nothing was sent; the token is still good")
@@ -122,8 +127,8 @@ fn refuse_overwrite(file: &Path, name: &str, replace: bool) -> Result<()> {
 }
 
 /// The path of the temporary key file. It is next to the contexts file and is named after the token's id, which is not secret.
-fn key_file(contexts: &Path, token: &JoinToken) -> PathBuf {
-    contexts.with_file_name(format!("login-{}.key", token.id()))
+fn temporary_key_path(contexts_path: &Path, token: &JoinToken) -> PathBuf {
+    contexts_path.with_file_name(format!("login-{}.key", token.id()))
 }
 
 /// Creates the configuration directory with mode 0700. It does not exist yet at a user's first login.
@@ -139,14 +144,19 @@ fn create_private_dir(dir: Option<&Path>) -> Result<()> {
 
 /// Sends the token and the public key to the cluster, which answers with a certificate.
 async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -> Result<JoinResponse> {
-    let failed = |why: String| Failure::new(Exit::Generic, "cannot prepare the login").cause(why);
-    // The pin is a hash of the key of the cluster's CA. It lets this machine recognise the cluster before it has a certificate.
-    let tls = tls::join_client(token.pin(), token.cluster_prefix()).map_err(|error| failed(chain(&error)))?;
-    let request = stratavore_join::request(token, key).map_err(|error| failed(chain(&error)))?;
+    let preparation_failure =
+        |cause: String| Failure::new(Exit::Generic, "cannot prepare the login").cause(cause);
+    // The token contains a *pin*: a hash of the public key of the cluster's CA. This machine does not have the CA's certificate
+    // yet, so it verifies the server with the pin.
+    let tls = tls::join_client_config(token.pin(), token.cluster_prefix())
+        .map_err(|error| preparation_failure(format_error_chain(&error)))?;
+    let request = stratavore_join::request(token, key)
+        .map_err(|error| preparation_failure(format_error_chain(&error)))?;
     let client = Client::new(Dialer::new(args.server.clone(), tls), app.globals.timeout, app.globals.debug);
-    let wanted_name = args.user.clone().unwrap_or_else(user_name);
+    let wanted_name = args.user.clone().unwrap_or_else(default_user_name);
     let join_as = async |name: &str| {
-        // Redeeming twice with one key is the same as redeeming once, so it is retried like a read.
+        // `Client::read` is meant for calls that change nothing, and so it retries them. Retrying is safe here too, because
+        // redeeming the token twice with the same key has the effect of redeeming it once.
         client
             .read("log in", async |channel| {
                 let request = JoinRequest { name: name.to_owned(), ..request.clone() };
@@ -155,29 +165,30 @@ async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -
             .await
     };
     match join_as(&wanted_name).await {
-        // The user did not choose the name, so let the cluster pick a free one.
+        // The user did not choose the name, so send an empty name, which lets the cluster pick an unused one.
         Err(failure) if failure.reason() == "name_taken" && args.user.is_none() => join_as("").await,
         other => other,
     }
 }
 
 /// Converts `$USER` into a valid user name for the cluster.
-fn user_name() -> String {
+fn default_user_name() -> String {
     let name = std::env::var("USER").unwrap_or_default().to_ascii_lowercase();
     let name: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     name.trim_matches('-').chars().take(NAME_CHARS_MAX).collect()
 }
 
-fn context_from(answer: &JoinResponse, key: KeyPair) -> Result<Context> {
-    let credentials = Credentials::new(&answer.ca_der, &answer.certificate_der, key).map_err(|error| {
-        Failure::new(Exit::Permission, "the cluster's answer is not valid")
-            .cause(chain(&error))
-            .next("stratavore login again, with a new token")
-    })?;
+fn context_from_response(response: &JoinResponse, key: KeyPair) -> Result<Context> {
+    let credentials =
+        Credentials::new(&response.ca_der, &response.certificate_der, key).map_err(|error| {
+            Failure::new(Exit::Permission, "the cluster's answer is not valid")
+                .cause(format_error_chain(&error))
+                .next("run `stratavore login` again, with a new token")
+        })?;
     Ok(Context {
-        cluster_id: answer.cluster_id.clone(),
-        user: answer.name.clone(),
-        endpoints: answer.nodes.iter().map(|node| node.grpc.clone()).collect(),
+        cluster_id: response.cluster_id.clone(),
+        user: response.name.clone(),
+        endpoints: response.nodes.iter().map(|node| node.grpc.clone()).collect(),
         ca: credentials.ca_pem(),
         certificate: credentials.certificate_pem(),
         key: credentials.key_pem().to_string(),

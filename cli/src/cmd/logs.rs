@@ -1,5 +1,6 @@
-//! The `logs` command, which prints a runner's output with dangerous terminal sequences removed. A runner can be started several
-//! times. Each start has its own log and is identified by an epoch.
+//! The `logs` command, which prints a runner's output with dangerous terminal sequences removed. A *runner* is one command that
+//! the cluster runs on a host, and it can be started several times. Each such *start* has its own log, and its id is called an
+//! *epoch*.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -18,14 +19,14 @@ use crate::client::{self, AttemptError};
 use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
-use crate::term::raw::Sink;
+use crate::term::raw::UnbufferedOutput;
 use crate::view;
 
 /// Pause before a lost stream is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// A resumed read starts this long before the last chunk that was printed, because chunk timestamps are coarse. Byte offsets are
-/// then used to skip the duplicates.
+/// How far back in the log a reopened stream starts reading, counted from the timestamp of the last printed chunk. The overlap is
+/// needed because the timestamps are coarse. Output that arrives twice is recognized by its byte offset, and is skipped.
 const OVERLAP_MS: i64 = 2_000;
 
 #[derive(Debug, Clone, Args)]
@@ -33,6 +34,7 @@ pub(crate) struct LogsArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "RUNNER", required_unless_present = "runner_flag", add = complete::runners())]
     pub(crate) runner: Option<String>,
+    // The hidden option `--runner RUNNER` is an alternative to the positional argument.
     #[arg(long = "runner", hide = true, conflicts_with = "runner", value_name = "RUNNER")]
     pub(crate) runner_flag: Option<String>,
     /// Keep printing new output.
@@ -41,7 +43,7 @@ pub(crate) struct LogsArgs {
     /// Only the last N lines.
     #[arg(long, visible_alias = "limit", value_name = "N")]
     pub(crate) tail: Option<u64>,
-    /// The output of the previous start, or of the Nth previous.
+    /// Show the output of the runner's previous start, or of the start N starts ago.
     #[arg(
         long,
         conflicts_with = "follow",
@@ -52,8 +54,8 @@ pub(crate) struct LogsArgs {
         value_parser = clap::value_parser!(u32).range(1..)
     )]
     pub(crate) previous: Option<u32>,
-    /// Only what was written since: 10m (ago) or an RFC 3339 time.
-    #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
+    /// Only output written since TIME, which is an age like 10m or an RFC 3339 time.
+    #[arg(long, value_name = "TIME", value_parser = value::parse_point_in_time)]
     pub(crate) since: Option<i64>,
 }
 
@@ -65,18 +67,18 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
     let name = args.runner.clone().or_else(|| args.runner_flag.clone()).unwrap_or_default();
     let mut printer = Printer::new()?;
     let mut epoch = match args.previous {
-        Some(back) => Some(earlier_epoch(app, &name, back).await?),
+        Some(starts_ago) => Some(earlier_epoch(app, &name, starts_ago).await?),
         None => None,
     };
     if args.follow {
-        let runner = describe::get(app, &name).await?.runner.unwrap_or_default();
+        let runner = describe::fetch_runner(app, &name).await?.runner.unwrap_or_default();
         // While the runner waits for its next start, read the log of its last start.
-        let last = runner.last_start.as_ref().and_then(|last| last.epoch);
-        epoch = if runner.state() == RunnerState::Pending { last } else { runner.epoch };
+        let last_epoch = runner.last_start.as_ref().and_then(|start| start.epoch);
+        epoch = if runner.state() == RunnerState::Pending { last_epoch } else { runner.epoch };
     }
     let mut args = args;
     loop {
-        print_start(app, &name, &args, epoch, &mut printer).await?;
+        print_log_of_start(app, &name, &args, epoch, &mut printer).await?;
         if !args.follow || !advance_to_next_start(app, &name, &mut epoch).await? {
             break;
         }
@@ -89,7 +91,7 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
 
 /// Waits for the runner's next start and sets `epoch` to it. Returns false if the runner will not start again.
 async fn advance_to_next_start(app: &App, name: &str, epoch: &mut Option<Epoch>) -> Result<bool> {
-    let runner = describe::get(app, name).await?.runner.unwrap_or_default();
+    let runner = describe::fetch_runner(app, name).await?.runner.unwrap_or_default();
     if runner.epoch.is_some() && runner.epoch != *epoch {
         *epoch = runner.epoch;
         return Ok(true);
@@ -98,7 +100,7 @@ async fn advance_to_next_start(app: &App, name: &str, epoch: &mut Option<Epoch>)
         return Ok(false);
     }
     match next_start::wait_for_start_after(app, &runner.id, *epoch).await? {
-        NextStart::Over(_) => Ok(false),
+        NextStart::Ended(_) => Ok(false),
         NextStart::Started(next) => {
             *epoch = next.epoch;
             Ok(true)
@@ -106,28 +108,28 @@ async fn advance_to_next_start(app: &App, name: &str, epoch: &mut Option<Epoch>)
     }
 }
 
-/// Returns the epoch of the start that lies `back` starts before the current one.
-async fn earlier_epoch(app: &App, name: &str, back: u32) -> Result<Epoch> {
-    let runner = describe::get(app, name).await?.runner.unwrap_or_default();
+/// Returns the epoch of the start that was `starts_ago` starts before the current one.
+async fn earlier_epoch(app: &App, name: &str, starts_ago: u32) -> Result<Epoch> {
+    let runner = describe::fetch_runner(app, name).await?.runner.unwrap_or_default();
     let mut starts = runner.earlier_starts;
     if starts.is_empty() {
-        // A node of the first release reports only one earlier start, in `last_start`.
+        // A node that runs the first release of Stratavore reports only one earlier start, in `last_start`.
         starts.extend(runner.last_start);
     }
-    let known = starts.len();
-    let index = usize::try_from(back).ok().and_then(|back| known.checked_sub(back));
-    index.and_then(|index| starts.swap_remove(index).epoch).ok_or_else(|| match known {
+    let known_count = starts.len();
+    let index = usize::try_from(starts_ago).ok().and_then(|starts_ago| known_count.checked_sub(starts_ago));
+    index.and_then(|index| starts.swap_remove(index).epoch).ok_or_else(|| match known_count {
         0 => Failure::new(Exit::NotFound, format!("{name} has no previous start"))
-            .cause("it was started once")
+            .cause("it has been started only once")
             .next(format!("stratavore logs {name}")),
-        _ => Failure::new(Exit::NotFound, format!("{name} has fewer than {back} earlier starts"))
-            .cause(format!("{known} earlier starts are known"))
-            .next(format!("stratavore logs {name} --previous={known}")),
+        _ => Failure::new(Exit::NotFound, format!("{name} has fewer than {starts_ago} earlier starts"))
+            .cause(format!("{known_count} earlier starts are known"))
+            .next(format!("stratavore logs {name} --previous={known_count}")),
     })
 }
 
 /// Prints the log of the start `epoch`, or of the newest start for `None`. Reconnects whenever the stream is lost.
-async fn print_start(
+async fn print_log_of_start(
     app: &App,
     runner: &str,
     args: &LogsArgs,
@@ -136,7 +138,7 @@ async fn print_start(
 ) -> Result<()> {
     let mut position = Position::default();
     loop {
-        let mut stream = open(app, runner, args, epoch, &position).await?;
+        let mut stream = open_log_stream(app, runner, args, epoch, &position).await?;
         match print_stream(&mut stream, &mut position, printer).await? {
             None => return Ok(()),
             Some(status) => match app.client()?.classify_error(status) {
@@ -168,7 +170,7 @@ pub(crate) async fn print_all(app: &App, runner: &str) -> Result<ExitCode> {
 }
 
 /// Opens the log stream. If something was printed already, the stream resumes shortly before `position`.
-async fn open(
+async fn open_log_stream(
     app: &App,
     runner: &str,
     args: &LogsArgs,
@@ -184,13 +186,13 @@ async fn open(
         since_unix_ms: if resumed { Some(position.time_unix_ms - OVERLAP_MS) } else { args.since },
     };
     app.client()?
-        .open(&format!("read the log of {runner}"), resumed, async |channel| {
+        .open_stream(&format!("read the log of {runner}"), resumed, async |channel| {
             client::terminal(channel).read_logs(request.clone()).await
         })
         .await
 }
 
-/// Prints chunks until the stream ends. Returns the status if it ended with an error.
+/// Prints chunks until the stream ends. Returns the gRPC status if the stream ended with an error.
 async fn print_stream(
     stream: &mut Streaming<ReadLogsResponse>,
     position: &mut Position,
@@ -199,6 +201,8 @@ async fn print_stream(
     loop {
         match stream.message().await {
             Ok(Some(chunk)) => {
+                // `dropped_bytes` counts output that is missing from the log before this chunk, because of log rotation or a full
+                // disk. After a reconnect, say nothing if that part has already been printed.
                 if chunk.dropped_bytes > 0 && position.next_offset.is_none_or(|next| chunk.offset > next) {
                     view::print_message(&format!(
                         "{} bytes are no longer (or were never) in the log",
@@ -236,23 +240,25 @@ impl Position {
     }
 }
 
-/// Stdout and stderr, each with a filter of its own.
+/// Writes to stdout and stderr. Each has its own filter that removes the dangerous terminal sequences.
 struct Printer {
     /// Stdout at index 0 and stderr at index 1.
-    streams: VecDeque<(Sink, LogFilter)>,
+    streams: VecDeque<(UnbufferedOutput, LogFilter)>,
 }
 
 impl Printer {
     fn new() -> Result<Self> {
-        let colour =
+        let use_colour =
             |is_terminal: bool| is_terminal && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-        let stdout = (Sink::stdout()?, LogFilter::new(colour(std::io::stdout().is_terminal())));
-        let stderr = (Sink::stderr()?, LogFilter::new(colour(std::io::stderr().is_terminal())));
+        let stdout =
+            (UnbufferedOutput::stdout()?, LogFilter::new(use_colour(std::io::stdout().is_terminal())));
+        let stderr =
+            (UnbufferedOutput::stderr()?, LogFilter::new(use_colour(std::io::stderr().is_terminal())));
         Ok(Self { streams: VecDeque::from([stdout, stderr]) })
     }
 
-    fn print(&mut self, data: &[u8], stderr: bool) -> Result<()> {
-        let (sink, filter) = &mut self.streams[usize::from(stderr)];
+    fn print(&mut self, data: &[u8], is_stderr: bool) -> Result<()> {
+        let (sink, filter) = &mut self.streams[usize::from(is_stderr)];
         let mut out = Vec::with_capacity(data.len());
         filter.push(data, &mut out);
         Ok(sink.write(&out)?)

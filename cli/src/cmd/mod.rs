@@ -1,8 +1,9 @@
 //! The list of all commands, and the dispatch to them. Each command has a module with its clap arguments and its `run` function.
 //! The doc comments on the variants of [`Command`] are the help texts.
 //!
-//! In these texts, the farm is the whole cluster. A session is a coding agent's conversation together with its tree (its working
-//! files); it is resting while no runner runs it. A turn is one message and the agent's work on it.
+//! In these texts, the farm is the whole cluster: the nodes, which form the control plane, and the hosts. A runner is one command
+//! that the cluster runs on a host, where it takes up one or more slots. A session is a coding agent's conversation together with
+//! its tree (its working files); it is resting while no runner runs it. A turn is one message and the coding agent's work on it.
 
 mod acp;
 mod attach;
@@ -95,7 +96,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  stratavore up\n  stratavore up --nodes 3 --agents 2 --with-postgres"
     )]
     Up(UpArgs),
-    /// Stop the cluster of this machine and everything it runs.
+    /// Stop the cluster on this machine, and all its runners.
     #[command(after_help = "Examples:\n  stratavore down\n  stratavore down --purge   # and delete its data")]
     Down(DownArgs),
     /// Register a project: a directory on the hosts and a command to run in it.
@@ -108,7 +109,7 @@ pub(crate) enum Command {
     /// Show or change quotas.
     #[command(after_help = "Examples:\n  stratavore quotas\n  stratavore quotas set web max-runners 10")]
     Quotas(quotas::QuotasArgs),
-    /// Show what the projects have reserved of the hosts' slots, CPU and memory.
+    /// Show how many slots and how much CPU and memory each project has reserved.
     #[command(after_help = "Example:\n  stratavore resources -o json")]
     Resources,
     /// Start runners of a project.
@@ -132,7 +133,7 @@ pub(crate) enum Command {
     /// Explain why a runner is on its host, or why it still waits.
     #[command(after_help = "Example:\n  stratavore explain web-1")]
     Explain(RunnerArg),
-    /// Connect your terminal to a runner's.
+    /// Connect your terminal to a runner's terminal.
     #[command(after_help = "Examples:\n  \
         stratavore attach web-1   # Ctrl-] then d leaves it running\n  \
         stratavore attach web-1 --observe")]
@@ -161,12 +162,12 @@ pub(crate) enum Command {
         stratavore wait web-1 --propagate-exit\n  \
         stratavore wait web-1 --for running --timeout 1m")]
     Wait(wait::WaitArgs),
-    /// Show agent sessions: what each does, or did.
+    /// Show coding-agent sessions and what they are doing or have done.
     #[command(after_help = "Examples:\n  \
         stratavore sessions --project web --state waiting\n  \
         stratavore sessions --search flaky test")]
     Sessions(sessions::SessionsArgs),
-    /// Show and answer what agents ask: permissions, questions and plans.
+    /// Show and answer what coding agents ask: permissions, questions and plans.
     #[command(
         args_conflicts_with_subcommands = true,
         after_help = "Examples:\n  stratavore inbox --watch\n  stratavore inbox answer 3f2a allow"
@@ -177,19 +178,19 @@ pub(crate) enum Command {
         stratavore resume web-1\n  \
         stratavore resume web-1 --detach -m 'now add tests'")]
     Resume(resume::ResumeArgs),
-    /// Start a new session with another one's conversation and files.
+    /// Start a new session with a copy of a session's conversation and files.
     #[command(after_help = "Example:\n  stratavore fork web-1 --at 3 -m 'try another way'")]
     Fork(resume::ForkArgs),
     /// Move a session to another host.
     #[command(after_help = "Example:\n  stratavore move web-1 --to big-1")]
     Move(relocate::MoveArgs),
-    /// Put a session's files back to an earlier turn.
+    /// Restore a session's files as they were at an earlier turn.
     #[command(after_help = "Example:\n  stratavore rewind web-1 --to 2")]
     Rewind(rewind::RewindArgs),
     /// Bring a session's work into this repository as a branch.
     #[command(after_help = "Example:\n  stratavore pull web-1 --branch fix-tests")]
     Pull(pull::PullArgs),
-    /// Recover file changes that no running session has.
+    /// Recover files from resting sessions, from disconnected hosts, or from before a rewind.
     #[command(after_help = "Example:\n  stratavore salvage")]
     Salvage(salvage::SalvageArgs),
     /// Run a shell or a command in a session's tree.
@@ -203,14 +204,14 @@ pub(crate) enum Command {
         stratavore cp notes.md web-1:docs/\n  \
         stratavore cp web-1:report.html .")]
     Cp(cp::CpArgs),
-    /// Serve MCP on stdin and stdout, so that an agent can start, message, read and wait for sessions.
-    #[command(
-        after_help = "Examples:\n  stratavore mcp --project web   # as the command of an MCP server; inside a runner it needs no login"
-    )]
+    /// Serve MCP on stdin and stdout, so that a coding agent can work with other sessions.
+    #[command(after_help = "Examples:\n  stratavore mcp --project web   # configure this as an MCP server; \
+        inside a runner, `stratavore login` is not needed")]
     Mcp(mcp::McpArgs),
-    /// Serve ACP on stdin and stdout, so that an editor can talk to sessions on the farm.
+    /// Serve the Agent Client Protocol on stdin and stdout, so that an editor can use sessions.
     #[command(
-        after_help = "Examples:\n  stratavore acp web   # as the command of an editor's agent\n  stratavore acp web -- claude --permission-mode acceptEdits"
+        after_help = "Examples:\n  stratavore acp web   # configure this as the coding agent in your editor\n  \
+        stratavore acp web -- claude --permission-mode acceptEdits"
     )]
     Acp(Box<acp::AcpArgs>),
     /// Store credentials that runners get as environment variables, on every host.
@@ -224,12 +225,12 @@ pub(crate) enum Command {
     /// Show and set how much sessions may spend.
     #[command(after_help = "Examples:\n  stratavore budget\n  stratavore budget set daily 50 --usd")]
     Budget(budget::BudgetArgs),
-    /// Show the bill: tokens and dollars that sessions have spent.
+    /// Show the bill: the model tokens and dollars that sessions have spent.
     #[command(after_help = "Examples:\n  \
         stratavore tokens --by project,model --since 7d\n  \
         stratavore tokens --by person -o csv >bill.csv")]
     Tokens(tokens::TokensArgs),
-    /// Show or replace the price list.
+    /// Show or replace the price list, which converts model tokens into dollars.
     #[command(after_help = "Example:\n  stratavore prices >prices.yaml")]
     Prices(prices::PricesArgs),
     /// Show the rate limits of the model providers' accounts, and who uses them.
@@ -237,13 +238,14 @@ pub(crate) enum Command {
     Limits,
     /// Show the cluster at a glance.
     #[command(after_help = "Examples:\n  stratavore status\n  stratavore status --metrics")]
-    Status(status::OverviewArgs),
-    /// Open a dashboard of the farm: see who waits, answer, attach, move and kill.
+    Status(status::StatusCommandArgs),
+    /// Open a dashboard of the farm, in which you can answer, attach to, move and kill sessions.
     #[command(after_help = "Examples:\n  stratavore top        # ? shows the keys\n  stratavore top web")]
     Top(top::TopArgs),
     /// Open the web page: sessions, questions, terminals and diffs.
     #[command(
-        after_help = "Examples:\n  stratavore ui\n  stratavore ui --no-open --port 8080   # for ssh -L 8080:127.0.0.1:8080\n  stratavore ui --phone --name tablet"
+        after_help = "Examples:\n  stratavore ui\n  stratavore ui --no-open --port 8080   # for ssh -L 8080:127.0.0.1:8080\n  \
+        stratavore ui --phone --name tablet"
     )]
     Ui(ui::UiArgs),
     /// Show runners as they change.
@@ -274,7 +276,7 @@ pub(crate) enum Command {
     /// Test one connection: database, messaging or api.
     #[command(after_help = "Example:\n  stratavore test database")]
     Test(health::TestArgs),
-    /// Manage the tokens with which nodes, hosts and people join.
+    /// Manage the secret tokens with which nodes, hosts and people join.
     #[command(after_help = "Example:\n  stratavore token create --role host")]
     Token(token::TokenArgs),
     /// Manage people and their roles.
@@ -290,7 +292,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "contexts")]
     #[command(after_help = "Example:\n  stratavore context")]
     Context(context::ContextArgs),
-    /// Print the shell completion script; source the output.
+    /// Print the completion script, for your shell to source.
     #[command(after_help = "Examples:\n  \
         stratavore completion bash >>~/.bashrc\n  \
         stratavore completion fish | source")]
@@ -307,14 +309,15 @@ pub(crate) enum Command {
     // The supervisor process of a local cluster, which `up` starts.
     #[command(hide = true)]
     Supervise(SuperviseArgs),
-    // A first word that is not a command is taken for the name of a project; see `Action::Smart`.
+    // `stratavore PROJECT …`: a first word that is not a command is treated as the name of a project. This form is called
+    // "smart" because it chooses by itself whether to attach, resume or launch.
     #[command(external_subcommand)]
     Smart(Vec<OsString>),
 }
 
 /// What the parsed command line asks for.
 #[derive(Debug, Clone)]
-#[allow(clippy::large_enum_variant, reason = "there is one in a process")]
+#[allow(clippy::large_enum_variant, reason = "a process creates only one `Action`")]
 pub(crate) enum Action {
     Command(Command),
     /// `stratavore PROJECT …` without a command name, which attaches, resumes or launches as needed.
@@ -323,18 +326,19 @@ pub(crate) enum Action {
 
 /// Runs the action, and afterwards renews the user's certificate if that is due.
 ///
-/// Large futures are boxed here and in [`dispatch`]. Otherwise every command would reserve, and touch, the stack space of the
-/// largest one.
+/// Large futures are boxed here and in [`dispatch`]. Otherwise every command would use as much stack space as the largest future
+/// needs.
 ///
 /// # Errors
 /// Returns the command's failure.
 pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
-    crate::view::format::choose(app.globals.output.unwrap_or(crate::args::Format::Table));
+    crate::view::format::set_for_process(app.globals.output.unwrap_or(crate::args::Format::Table));
     let result = match action {
         Action::Smart(smart) => Box::pin(smart::run(app, *smart)).await,
         Action::Command(command) => dispatch(app, command).await,
     };
-    renew::if_due(app).await;
+    // The certificate is stored in the context, which is the saved login to the cluster.
+    renew::update_context_if_due(app).await;
     result
 }
 
@@ -376,7 +380,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::History(args) => history::run(app, args).await,
         Command::Audit(args) => Box::pin(audit::run(app, args)).await,
         Command::Health(args) => health::run(app, args).await,
-        Command::Test(args) => health::test(app, args).await,
+        Command::Test(args) => health::run_test(app, args).await,
         Command::Top(args) => Box::pin(top::run(app, args)).await,
         Command::Watch(args) => Box::pin(watch::run(app, args)).await,
         Command::New(args) => new::run(app, args).await,
@@ -404,14 +408,15 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Up(_) | Command::Down(_) | Command::Supervise(_) => {
             Err(Failure::usage("a local cluster needs Linux")
                 .cause("nodes and hosts run on Linux only")
-                .next("stratavore login, with a token for a remote cluster"))
+                .next("run `stratavore login` with a token for a remote cluster"))
         }
         // This cannot happen, because the parser turns this variant into `Action::Smart`.
         Command::Smart(_) => Err(Failure::new(Exit::Usage, "no command")),
     }
 }
 
-/// Asks for confirmation before an irreversible action, unless `yes` is set or the command is not interactive.
+/// Asks for confirmation before an irreversible action. If `yes` is set or the command is not interactive, it succeeds without
+/// asking.
 ///
 /// # Errors
 /// Fails with exit code 130 when the answer is no.
@@ -422,8 +427,11 @@ pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<(
     Err(Failure::interrupted())
 }
 
-/// Returns the position in the Raft log that a read reflected, or `None` if the node is too old to report it. The command
-/// `declare-dead` sends this position, so that it does not affect runners that were started after the operator looked.
+/// Returns the Raft log position of the state from which a read was answered, or `None` if the node is too old to report it. The
+/// position consists of the log index and the incarnation, a number that each restore or forced recovery of the cluster raises.
+///
+/// [`Epoch`] is the protocol's type for such a position. `stratavore hosts declare-dead` sends one with its request. The cluster
+/// refuses the request if runners were placed on the host after that position, for example while the user was confirming.
 pub(crate) fn observed_position(info: Option<ReadInfo>) -> Option<Epoch> {
     let info = info.filter(|info| info.incarnation > 0)?;
     Some(Epoch { incarnation: info.incarnation, index: info.applied_index })

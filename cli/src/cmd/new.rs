@@ -1,4 +1,7 @@
-//! The `new` command, which registers a project. `launch --from` and `resume` use [`ensure`] to create a missing project.
+//! The `new` command, which registers a project. A project is a name with a directory, a default command and quotas. The commands
+//! that the cluster runs in a project are its *runners*.
+//!
+//! `launch --from` and `resume` use [`create_project_if_missing`] from this module.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -13,11 +16,11 @@ use super::OK;
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
+use crate::command_line::usage;
 use crate::errors::{Exit, Failure, Result};
-use crate::line::usage;
-use crate::{read, view};
+use crate::{cluster_reads, view};
 
-/// The default for the number of runners that a project may have at once.
+/// The default for the number of runners that a project can have at once.
 pub(super) const DEFAULT_MAX_RUNNERS: u32 = 5;
 const NAME_BYTES_MAX: usize = 63;
 
@@ -25,22 +28,22 @@ const NAME_BYTES_MAX: usize = 63;
 pub(crate) struct NewArgs {
     /// Name: a-z, 0-9 and hyphens, at most 63 characters.
     pub(crate) name: String,
-    /// Directory on the host in which its runners start; by default the current one.
+    /// Directory on the host in which the project's runners start; by default the current directory.
     #[arg(long, value_name = "DIR-ON-HOST")]
     pub(crate) path: Option<String>,
-    /// How many runners may be live at once (default 5).
+    /// How many runners the project can have at once (default 5).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_runners: Option<u32>,
-    /// Memory quota for all its runners together: a number of MB, or like 16G.
-    #[arg(long, value_name = "MB", value_parser = |text: &str| Quota::Memory.amount(text))]
+    /// Memory quota for all its runners together: a number of MB, or a size such as 16G.
+    #[arg(long, value_name = "MB", value_parser = |text: &str| Quota::Memory.parse_amount(text))]
     pub(crate) memory_limit: Option<u64>,
     /// Time zone of its budgets and schedules, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     pub(crate) time_zone: Option<String>,
-    /// The kind of coding agent that its sessions run; without COMMAND, also that agent's usual program.
-    #[arg(long, value_parser = value::agent())]
+    /// The kind of coding agent that its sessions run. If COMMAND is omitted, that coding agent's usual command is used.
+    #[arg(long, value_parser = value::coding_agent_parser())]
     pub(crate) agent: Option<Kind>,
-    /// Idempotency key.
+    /// Idempotency key: repeating the command with the same key has no further effect.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
     /// The command of its runners; by default the host's $SHELL.
@@ -48,7 +51,7 @@ pub(crate) struct NewArgs {
     pub(crate) command: Vec<String>,
 }
 
-/// Registers the project and says how to use it.
+/// Registers the project, and prints it along with the command for starting work in it.
 ///
 /// # Errors
 /// Fails when the name is reserved, invalid or taken, or when the cluster refuses the request.
@@ -60,24 +63,25 @@ pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
     if app.output() == Output::Table {
         if !exists_locally {
             view::print_message(&format!(
-                "this machine has no such directory; if the hosts lack it too: stratavore projects set {name} --path DIR"
+                "this machine has no such directory; if the hosts lack it too, \
+                run `stratavore projects set {name} --path DIR`"
             ));
         }
         // This is `stratavore NAME`, or `stratavore launch NAME` if the name is also that of a command.
-        let next = usage::start_command_for(&name);
-        if next.contains(" launch ") {
+        let start_command = usage::start_command_for(&name);
+        if start_command.contains(" launch ") {
             view::print_message(&format!(
-                "warning: {name} is also the name of a command, so this project needs the word launch"
+                "warning: {name} is also the name of a command, so run `stratavore launch {name}` to use this project"
             ));
         }
-        view::print_message(&format!("next: {next}"));
+        view::print_message(&format!("next: {start_command}"));
     }
     OK
 }
 
 async fn create(app: &App, args: &NewArgs) -> Result<Project> {
     usage::refuse_reserved(&args.name)?;
-    let path = host_path(args.path.as_deref())?;
+    let path = absolute_project_path(args.path.as_deref())?;
     let operation = format!("create project {}", args.name);
     let created = app
         .client()?
@@ -86,6 +90,7 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
                 request_id,
                 name: args.name.clone(),
                 path: path.clone(),
+                // 0 selects the default number of runners, and 0 bytes means no memory quota.
                 max_runners: args.max_runners.unwrap_or_default(),
                 max_memory_bytes: args.memory_limit.unwrap_or_default(),
                 time_zone: args.time_zone.clone().unwrap_or_default(),
@@ -101,23 +106,27 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
     Ok(created.project.unwrap_or_default())
 }
 
-/// Creates the project for `dir` if it does not exist, with a quota of at least `runners` runners.
+/// Creates the project `name` with the directory `dir`, unless it exists. A newly created project allows at least `min_runners`
+/// runners at once.
 ///
 /// # Errors
 /// Fails in the same cases as [`run`].
-pub(crate) async fn ensure(
+pub(crate) async fn create_project_if_missing(
     app: &App,
     name: &str,
     dir: &Path,
-    runners: u32,
+    min_runners: u32,
     agent: Option<Kind>,
 ) -> Result<()> {
-    if read::project_for_launch(app, name).await?.is_some() {
+    if cluster_reads::fetch_project_for_launch(app, name).await?.is_some() {
         return Ok(());
     }
-    let (path, max_runners) = (Some(dir.to_string_lossy().into()), Some(runners.max(DEFAULT_MAX_RUNNERS)));
+    let (path, max_runners) =
+        (Some(dir.to_string_lossy().into()), Some(min_runners.max(DEFAULT_MAX_RUNNERS)));
+    // Only Claude Code and Codex become the project's default. The other kinds are generic: each covers many programs.
     let agent = agent.filter(|kind| matches!(kind, Kind::Claude | Kind::Codex));
     match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
+        // Somebody else has created the project since the check above.
         Err(failure) if failure.reason() == "project_exists" => Ok(()),
         created => created.map(|_| view::print_message(&format!("made project {name}"))),
     }
@@ -127,12 +136,10 @@ pub(crate) async fn ensure(
 ///
 /// # Errors
 /// Fails when the directory's name contains no ASCII letter or digit.
-pub(crate) fn name_of(dir: &Path) -> Result<String> {
+pub(crate) fn project_name_for_dir(dir: &Path) -> Result<String> {
     let dir_name = dir.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    let words: Vec<_> = dir_name
-        .split(|letter: char| !letter.is_ascii_alphanumeric())
-        .filter(|word| !word.is_empty())
-        .collect();
+    let words: Vec<_> =
+        dir_name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let mut name = words.join("-");
     name.truncate(NAME_BYTES_MAX);
     if name.is_empty() {
@@ -145,8 +152,8 @@ pub(crate) fn name_of(dir: &Path) -> Result<String> {
 
 /// Returns the project's directory as an absolute path. A relative path is resolved against the current directory on this
 /// machine.
-pub(super) fn host_path(typed: Option<&str>) -> Result<String> {
-    let path = std::path::absolute(typed.unwrap_or(".")).map_err(|error| {
+pub(super) fn absolute_project_path(path_argument: Option<&str>) -> Result<String> {
+    let path = std::path::absolute(path_argument.unwrap_or(".")).map_err(|error| {
         Failure::usage("cannot tell which directory is meant").cause(error.to_string()).next("give --path")
     })?;
     let path = path.into_os_string().into_string().map_err(|_| {
@@ -162,10 +169,10 @@ mod tests {
 
     #[test]
     fn paths_are_absolute() {
-        assert_eq!(host_path(Some("/srv/x/")).unwrap(), "/srv/x");
-        assert_eq!(host_path(Some("/")).unwrap(), "/");
+        assert_eq!(absolute_project_path(Some("/srv/x/")).unwrap(), "/srv/x");
+        assert_eq!(absolute_project_path(Some("/")).unwrap(), "/");
         let here = std::env::current_dir().unwrap().into_os_string().into_string().unwrap();
-        assert_eq!(host_path(None).unwrap(), here);
-        assert_eq!(host_path(Some("sub")).unwrap(), format!("{here}/sub"));
+        assert_eq!(absolute_project_path(None).unwrap(), here);
+        assert_eq!(absolute_project_path(Some("sub")).unwrap(), format!("{here}/sub"));
     }
 }

@@ -1,12 +1,12 @@
-//! Waits to see whether a runner that has ended starts again, through its restart policy or a manual restart. `attach` and `logs
-//! --follow` use this to continue with the next start. Each start of a runner is identified by an epoch, and later starts have
-//! higher epochs.
+//! Waits to see whether a *runner* (a command that the cluster runs) starts again after it has exited, through its restart policy
+//! or a manual restart. `attach` and `logs --follow` use this to continue with the next start. Each start of a runner is
+//! identified by an *epoch*, and later starts have higher epochs.
 
 use stratavore_proto::v1::{Epoch, Exit, RestartPolicy, Runner, RunnerFilter, RunnerState};
 
-use super::watch::Changes;
+use super::watch::RunnerChanges;
 use crate::app::App;
-use crate::errors::{Exit as ExitWith, Failure, Result};
+use crate::errors::{Exit as CliExitCode, Failure, Result};
 use crate::filter;
 use crate::view;
 
@@ -19,18 +19,20 @@ pub(crate) enum NextStart {
     /// The runner runs again, under a newer epoch.
     Started(Runner),
     /// The runner has ended permanently.
-    Over(Runner),
+    Ended(Runner),
 }
 
-/// Whether the runner may start again after this exit.
-pub(crate) fn may_follow(runner: &Runner, exit: &Exit) -> bool {
+/// Whether the runner might start again after this exit.
+pub(crate) fn might_start_again(runner: &Runner, exit: &Exit) -> bool {
     let policy = runner.spec.as_ref().map_or(RestartPolicy::Never, |spec| spec.restart());
+    // The reason "exited" means that the command ended by itself. After any other reason, such as a reboot of the host, a session
+    // might be resumed even without a restart policy.
     exit.reason == RESTARTED
         || (has_session(runner) && exit.reason != "exited")
         || !matches!(policy, RestartPolicy::Never | RestartPolicy::Unspecified)
 }
 
-/// Whether the runner belongs to a coding-agent session, which may continue on another host.
+/// Whether the runner belongs to a coding-agent session, which can continue on another host.
 pub(crate) fn has_session(runner: &Runner) -> bool {
     runner.spec.as_ref().is_some_and(|spec| spec.session.is_some())
 }
@@ -40,54 +42,63 @@ pub(crate) fn is_waiting_for_restart(runner: &Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.restarts > 0
 }
 
-/// Waits until the runner has a start newer than `shown`, or has ended permanently. `shown` is the start whose output the
-/// caller has shown; with `None`, any start counts. Prints one message for each restart that it waits for.
+/// Waits until the runner has a start newer than `last_shown`, or has ended permanently. `last_shown` is the start whose output
+/// the caller has already shown; with `None`, any start counts. Prints one message for each restart that it waits for.
 ///
 /// # Errors
 /// Fails when no node replies any more, or when the runner's record has been removed.
-pub(crate) async fn wait_for_start_after(app: &App, id: &str, shown: Option<Epoch>) -> Result<NextStart> {
+pub(crate) async fn wait_for_start_after(
+    app: &App,
+    id: &str,
+    last_shown: Option<Epoch>,
+) -> Result<NextStart> {
     let filter = RunnerFilter { runners: vec![id.to_owned()], include_ended: true, ..Default::default() };
-    let mut changes = Changes::new(app, filter);
-    // The runner's restart count at the last message.
+    let mut changes = RunnerChanges::new(app, filter);
+    // The runner's restart count when the last message was printed.
     let mut announced_restart = None;
     loop {
         let change = changes.next().await?;
         if change.removed.iter().any(|removed| removed == id) {
-            return Err(Failure::new(ExitWith::NotFound, format!("{id} is gone"))
+            return Err(Failure::new(CliExitCode::NotFound, format!("{id} is gone"))
                 .cause("its record was removed meanwhile")
                 .next("stratavore runners --all"));
         }
         let Some(runner) = change.runners.into_iter().find(|changed| changed.id == id) else { continue };
         if view::runner::is_ended(&runner) {
-            return Ok(NextStart::Over(runner));
+            return Ok(NextStart::Ended(runner));
         }
         match runner.state() {
             RunnerState::Pending if announced_restart.replace(runner.restarts) != Some(runner.restarts) => {
                 print_wait_message(&runner)
             }
             RunnerState::Pending | RunnerState::Starting => {}
-            _ if is_newer(runner.epoch.as_ref(), shown.as_ref()) => return Ok(NextStart::Started(runner)),
+            _ if is_newer(runner.epoch.as_ref(), last_shown.as_ref()) => {
+                return Ok(NextStart::Started(runner));
+            }
             _ => {}
         }
     }
 }
 
-fn is_newer(current: Option<&Epoch>, shown: Option<&Epoch>) -> bool {
-    // The incarnation rises with each restore of the cluster, and the index is a position in its Raft log.
+fn is_newer(current: Option<&Epoch>, last_shown: Option<&Epoch>) -> bool {
+    // `incarnation` increases each time the cluster is restored, and `index` is a position in the cluster's Raft log.
     let key = |epoch: &Epoch| (epoch.incarnation, epoch.index);
-    current.map(key) > shown.map(key)
+    current.map(key) > last_shown.map(key)
 }
 
 fn print_wait_message(runner: &Runner) {
     let name = &runner.name;
+    // `not_before_unix_ms` is the earliest time of the restart, or 0 if there is no delay.
     let text = match (runner.not_before_unix_ms, runner.reason.as_str()) {
-        // A parked runner is held up by a budget, a higher priority or a lack of memory.
+        // A *parked* runner had to give up its host because of a spending limit, a runner with a higher priority, or a lack of
+        // memory.
         _ if view::runner::is_parked(runner) => {
             format!("{name} is {}; it resumes by itself", view::runner::reason(runner))
         }
         (0, "") => format!("{name} is restarting"),
         (0, reason) => format!("{name} is waiting to restart: {reason}"),
-        _ => format!("{name} {}; Ctrl-C stops waiting", view::runner::next_start(runner)),
+        // For example: "web exited with 1; restart 2 of 3 in 4s; Ctrl-C stops waiting".
+        _ => format!("{name} {}; Ctrl-C stops waiting", view::runner::next_start_text(runner)),
     };
     view::print_message(&filter::one_line(&text));
 }
@@ -105,10 +116,10 @@ mod tests {
             ..Default::default()
         };
         let exit = |reason: &str| Exit { reason: reason.to_owned(), ..Default::default() };
-        assert!(!may_follow(&runner(RestartPolicy::Never), &exit("exited")));
-        assert!(!may_follow(&Runner::default(), &exit("exited")));
-        assert!(may_follow(&runner(RestartPolicy::Never), &exit("restarted")));
-        assert!(may_follow(&runner(RestartPolicy::Always), &exit("exited")));
+        assert!(!might_start_again(&runner(RestartPolicy::Never), &exit("exited")));
+        assert!(!might_start_again(&Runner::default(), &exit("exited")));
+        assert!(might_start_again(&runner(RestartPolicy::Never), &exit("restarted")));
+        assert!(might_start_again(&runner(RestartPolicy::Always), &exit("exited")));
     }
 
     #[test]

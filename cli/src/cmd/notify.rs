@@ -1,8 +1,8 @@
 //! The `notify` command, which manages a person's notification channels. A channel is one destination for messages, such as a
-//! webhook or a Telegram chat. Keys and passwords are read from a prompt or from stdin, never from arguments, which other users
-//! could see.
+//! webhook or a Telegram chat. Most messages are about *sessions*, the conversations of coding agents such as Claude Code. When a
+//! coding agent asks a question, the message can have buttons or links for answering it.
 //!
-//! The parameter `channel` of each `call` closure is the gRPC connection, and not a notification channel.
+//! Credentials are read from a prompt or from stdin, never from arguments, because other users could see the arguments.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,12 +15,13 @@ use stratavore_proto::v1::{
 
 use super::{OK, secrets};
 use crate::app::App;
-use crate::args::value::duration;
+use crate::args::value::parse_duration;
 use crate::errors::{Exit, Failure, Result};
 use crate::{client, complete, view};
 
 const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "urgent"];
-/// The node waits up to 15 s for each IP address of the destination server, so a test can take a while.
+/// The timeout of `notify test`. It is long because the cluster, which sends the message, waits up to 15 s for each IP address of
+/// the destination server.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Args)]
@@ -31,10 +32,10 @@ pub(crate) struct NotifyArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Add a channel. Without --events it reports the questions, ends, failures and moves of sessions that you started.
+    /// Add a channel. By default it reports when one of your sessions asks a question, ends, fails or moves to another host.
     #[command(
-        after_help = "Keys come from a hidden prompt or from stdin: Telegram's bot token, Slack's webhook URL, the mail \
-password for --login, and what --ask-key asks for.
+        after_help = "These credentials are read from a hidden prompt or from stdin: Telegram's bot token, Slack's webhook \
+URL, the mail password (with --login), and ntfy's access token or a webhook's signing secret (with --ask-key).
 
 Examples:
   stratavore notify add ntfy --url https://ntfy.example.org/farm --ask-key --quiet-hours 22:00-07:00
@@ -47,16 +48,16 @@ Examples:
     /// Show your channels, with the time and reason of any failure.
     #[command(after_help = "Example:\n  stratavore notify list -o wide")]
     List {
-        /// Show everybody's channels; for admins.
+        /// Show everybody's channels (admins only).
         #[arg(long)]
         all: bool,
     },
-    /// Remove a channel and its undelivered messages. Its buttons and links stop working.
+    /// Remove a channel and its undelivered messages. The buttons and links in the messages already sent stop working.
     #[command(after_help = "Example:\n  stratavore notify remove telegram")]
     Remove {
         #[arg(add = complete::channels())]
         name: String,
-        /// Remove this person's channel; for admins.
+        /// Remove a channel of this person instead of your own (admins only).
         #[arg(long, value_name = "PERSON")]
         owner: Option<String>,
     },
@@ -82,10 +83,10 @@ struct AddArgs {
     /// Name of the channel; by default the name of the service.
     #[arg(long)]
     name: Option<String>,
-    /// The webhook, the ntfy topic, the mail server (smtps://HOST, smtp://HOST:587), or a Bot API other than Telegram's.
+    /// URL of the webhook, ntfy topic, mail server (smtps://HOST, smtp://HOST:587) or self-hosted Telegram Bot API server.
     #[arg(long, required_if_eq_any = [("service", "webhook"), ("service", "ntfy"), ("service", "email")])]
     url: Option<String>,
-    /// The e-mail address, or the number of the Telegram chat.
+    /// The recipient's e-mail address, or the numeric id of the Telegram chat.
     #[arg(long, visible_alias = "chat", allow_negative_numbers = true)]
     #[arg(required_if_eq_any = [("service", "telegram"), ("service", "email")])]
     to: Option<String>,
@@ -95,25 +96,27 @@ struct AddArgs {
     /// Your user name at the mail server.
     #[arg(long, value_name = "NAME")]
     login: Option<String>,
-    /// Ask for ntfy's access token, or for a webhook's signing secret instead of making one.
+    /// Prompt for ntfy's access token or a webhook's signing secret. By default the signing secret is generated.
     #[arg(long)]
     ask_key: bool,
-    /// questions, ends, failures, moves, alerts, or event types such as session.turn_ended and 'budget.*'.
+    /// What to report: the groups 'questions', 'ends', 'failures', 'moves' and 'alerts', or event types such as
+    /// 'session.turn_ended' and 'budget.*'.
     #[arg(long, value_name = "EVENT,…", value_delimiter = ',')]
     events: Vec<String>,
-    /// Only events of these projects.
+    /// Report only the events of these projects.
     #[arg(long = "project", value_name = "PROJECT", add = complete::projects())]
     projects: Vec<String>,
     /// Also report sessions that others started, if your roles let you see them.
     #[arg(long)]
     everybody: bool,
-    /// How much a message reveals: only the kind of event (none), also names, or also the agent's text (full, the default).
+    /// How much a message reveals: 'none' (only the kind of event), 'names' (also names, such as the session's), or 'full' (also
+    /// what the coding agent wrote; the default).
     #[arg(long, value_parser = ["none", "names", "full"])]
     text: Option<String>,
     /// Leave out messages with a lower priority.
     #[arg(long, value_name = "PRIORITY", value_parser = PRIORITIES)]
     min_priority: Option<String>,
-    /// Hold messages back each day, like 22:00-07:00.
+    /// Delay messages during these hours of each day, like 22:00-07:00.
     #[arg(long, value_name = "FROM-UNTIL")]
     quiet_hours: Option<String>,
     /// The lowest priority that is sent during quiet hours; by default urgent.
@@ -122,13 +125,13 @@ struct AddArgs {
     /// Time zone of the quiet hours, like Europe/Berlin; by default this machine's.
     #[arg(long, value_name = "ZONE", requires = "quiet_hours")]
     time_zone: Option<String>,
-    /// Send one reminder of a question that stays open this long; by default 15m, 0 for never.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Send one reminder when a question has been unanswered for this long; by default 15m, 0 for never.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     remind_after: Option<Duration>,
-    /// How long buttons and links work; by default 24h, 0 for messages without them.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// How long the buttons and links in a message work; by default 24h. With 0, messages have no buttons or links.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     buttons_for: Option<Duration>,
-    /// Replace the channel of that name, and keep its undelivered messages.
+    /// Replace an existing channel with the same name, and keep its undelivered messages.
     #[arg(long)]
     replace: bool,
 }
@@ -141,16 +144,21 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
     match args.action.unwrap_or(Action::List { all: false }) {
         Action::Add(args) => Box::pin(add(app, *args)).await?,
         Action::List { all } => {
-            let call =
-                async |channel| client::notify(channel).list_channels(ListChannelsRequest { all }).await;
+            let call = async |connection| {
+                client::notify(connection).list_channels(ListChannelsRequest { all }).await
+            };
             let channels = app.client()?.read("list the channels", call).await?.channels;
-            view::channel::print(app.output(), &channels, all, None)?;
+            let (show_owner, generated_secret) = (all, None);
+            view::channel::print(app.output(), &channels, show_owner, generated_secret)?;
         }
         Action::Remove { name, owner } => {
-            let call = async |channel, request_id| {
+            let call = async |connection, request_id| {
                 let (name, owner) = (name.clone(), owner.clone().unwrap_or_default());
-                client::notify(channel).remove_channel(RemoveChannelRequest { request_id, name, owner }).await
+                client::notify(connection)
+                    .remove_channel(RemoveChannelRequest { request_id, name, owner })
+                    .await
             };
+            // With `None`, `mutate` generates the request id, by which the cluster recognises a retry.
             app.client()?.mutate("remove the channel", None, call).await?;
             view::print_message(&format!("channel {name} is removed"));
         }
@@ -160,14 +168,15 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
                 message: message.unwrap_or_default(),
                 priority: priority.unwrap_or_default(),
             };
-            let call = async |channel| client::notify(channel).test_channel(request.clone()).await;
+            let call = async |connection| client::notify(connection).test_channel(request.clone()).await;
+            // This counts as a read, because it does not change the cluster's state.
             let failure = app.client()?.read_within(TEST_TIMEOUT, "send a test message", call).await?.failure;
             if !failure.is_empty() {
-                return Err(Failure::new(Exit::Generic, format!("channel {} did not take the message", request.name))
+                return Err(Failure::new(Exit::Generic, format!("channel {} did not accept the message", request.name))
                     .cause(failure)
-                    .next("try again later, or give the right address and key with `stratavore notify add --replace`"));
+                    .next("try again later, or run `stratavore notify add --replace` to correct the address or credentials"));
             }
-            view::print_message(&format!("channel {} took the message", request.name));
+            view::print_message(&format!("channel {} accepted the message", request.name));
         }
     }
     OK
@@ -184,18 +193,18 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
         None if args.service == "slack" => secrets::read_value("the URL of Slack's incoming webhook").await?,
         url => url.unwrap_or_default(),
     };
-    let makes_secret = args.service == "webhook" && !args.ask_key;
+    let generates_secret = args.service == "webhook" && !args.ask_key;
     let token = match args.service.as_str() {
-        _ if makes_secret => signing_secret()?,
+        _ if generates_secret => generate_signing_secret()?,
         "webhook" => secrets::read_value("the signing secret").await?,
         "telegram" => secrets::read_value("the bot's token").await?,
         "ntfy" if args.ask_key => secrets::read_value("the access token").await?,
         "email" if args.login.is_some() => secrets::read_value("the password").await?,
         _ => String::new(),
     };
-    let millis = |length: Duration| u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
+    let to_millis = |length: Duration| u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
     let request = AddChannelRequest {
-        request_id: String::new(),
+        request_id: String::new(), // Filled in by `call` below.
         name: args.name.unwrap_or_default(),
         service: args.service,
         url,
@@ -211,22 +220,22 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
         quiet_hours: args.quiet_hours.unwrap_or_default(),
         wake_priority: args.wake_priority.unwrap_or_default(),
         time_zone,
-        remind_after_ms: args.remind_after.map(millis),
-        buttons_ms: args.buttons_for.map(millis),
+        remind_after_ms: args.remind_after.map(to_millis),
+        buttons_ms: args.buttons_for.map(to_millis),
         replace: args.replace,
     };
-    let call = async |channel, request_id| {
-        client::notify(channel).add_channel(AddChannelRequest { request_id, ..request.clone() }).await
+    let call = async |connection, request_id| {
+        client::notify(connection).add_channel(AddChannelRequest { request_id, ..request.clone() }).await
     };
     let added = Box::pin(client.mutate("add the channel", None, call)).await?;
-    let generated_secret = makes_secret.then_some(request.token.as_str());
+    let generated_secret = generates_secret.then_some(request.token.as_str());
     let show_owner = false;
     view::channel::print(app.output(), added.channel.as_slice(), show_owner, generated_secret)?;
     added.notes.iter().for_each(|note| view::print_message(&format!("note: {note}")));
     if let Some(channel) = added.channel {
         if channel.text == "full" {
             view::print_message(
-                "note: what agents ask and say goes to this service; `--text names` keeps it on the farm",
+                "note: this service will receive what coding agents ask and say; use `--text names` to keep that text private",
             );
         }
         view::print_message(&format!("next: stratavore notify test {}", channel.name));
@@ -238,18 +247,18 @@ fn local_time_zone() -> Result<String> {
     let name = TimeZone::try_system().unwrap_or(TimeZone::UTC).iana_name().map(str::to_owned);
     name.ok_or_else(|| {
         Failure::usage("the time zone is not known")
-            .cause("this machine's zone has no name")
-            .next("give one like --time-zone Europe/Berlin")
+            .cause("this machine's time zone has no IANA name")
+            .next("specify a time zone, for example with --time-zone Europe/Berlin")
     })
 }
 
-/// Generates a signing secret in the format that Standard Webhooks libraries expect.
-fn signing_secret() -> Result<String> {
+/// Generates a signing secret in the format of the Standard Webhooks specification.
+fn generate_signing_secret() -> Result<String> {
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| {
         Failure::new(Exit::Generic, "cannot generate a signing secret")
             .cause(error.to_string())
-            .next("give one with --ask-key")
+            .next("use --ask-key to enter your own secret")
     })?;
     Ok(format!("whsec_{}", data_encoding::BASE64.encode(&key)))
 }

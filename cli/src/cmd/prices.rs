@@ -19,7 +19,7 @@ pub(crate) struct PricesArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Print the list as a file that `set` reads.
+    /// Print the price list in the format that `prices set` reads.
     #[command(after_help = "Example:\n  stratavore prices show >prices.yaml")]
     Show,
     /// Replace the list for the whole cluster; past charges stay as they are.
@@ -41,12 +41,12 @@ pub(crate) async fn run(app: &App, args: PricesArgs) -> Result<ExitCode> {
         let call = async |channel, request_id| {
             client::budgets(channel).set_prices(SetPricesRequest { request_id, text: text.clone() }).await
         };
-        // With `None`, the client generates the request id.
+        // `None` means that the user gave no request id, so the client generates one.
         app.client()?.mutate("set the prices", None, call).await?
     } else {
         let call = async |channel| client::budgets(channel).get_prices(GetPricesRequest {}).await;
         app.client()?.read("read the prices", call).await?
     };
-    view::spending::prices(app.output(), &price_list)?;
+    view::spending::print_prices(app.output(), &price_list)?;
     OK
 }

@@ -1,4 +1,5 @@
-//! The `projects` command, which lists, changes and removes projects.
+//! The `projects` command, which lists, changes and removes projects. A *project* is a name with a directory, a default command
+//! and quotas. A *runner* is one command that the cluster runs for a project.
 
 use std::process::ExitCode;
 
@@ -12,9 +13,9 @@ use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::value;
 use crate::client;
+use crate::cluster_reads;
 use crate::complete;
 use crate::errors::{Exit, Failure, Result};
-use crate::read;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -24,10 +25,10 @@ pub(crate) struct ProjectsArgs {
     /// Show only this project.
     #[arg(add = complete::projects())]
     pub(crate) name: Option<String>,
-    /// Only projects with live runners (active), or without (idle).
+    /// Show only projects that have runners which have not ended (active), or only projects that have none (idle).
     #[arg(long, visible_alias = "status", ignore_case = true, value_parser = ["active", "idle"])]
     state: Option<String>,
-    /// Answer from the node's own state, without asking the leader.
+    /// Let the contacted node answer without asking the Raft leader; the answer might be outdated.
     #[arg(long, global = true)]
     pub(crate) stale: bool,
     /// Show more columns.
@@ -37,18 +38,18 @@ pub(crate) struct ProjectsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum ProjectsCommand {
-    /// Change the directory, the command or the isolation of later launches, the weight or the time zone.
+    /// Change a project's directory, command, isolation, weight or time zone. Existing runners keep their settings.
     #[command(after_help = "Example:\n  stratavore projects set web --path /srv/web -- claude")]
     Set(SetArgs),
-    /// Remove a project, with its ended runners and its secrets. Its directory and its history stay.
+    /// Remove a project, together with its ended runners and its secrets. The project's directory and its event history are kept.
     #[command(after_help = "Example:\n  stratavore projects remove web")]
     Remove {
         #[arg(add = complete::projects())]
         project: Option<String>,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(short = 'y', long)]
         yes: bool,
-        /// Idempotency key.
+        /// Idempotency key: repeating the command with the same key has no further effect.
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
@@ -58,37 +59,39 @@ enum ProjectsCommand {
 struct SetArgs {
     #[arg(add = complete::projects())]
     project: Option<String>,
-    /// Directory on the host in which its runners start.
+    /// The directory in which the project's runners start, on the host that runs them.
     #[arg(long, value_name = "DIR-ON-HOST")]
     path: Option<String>,
-    /// Its share of the hosts when they are full, relative to other projects: 1 (the default) to 1000.
+    /// The project's share of the hosts when they are full, relative to other projects: 1 (the default) to 1000.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
-    /// Time zone of its budgets and later schedules, like Europe/Berlin.
+    /// The time zone of the project's spending budgets and of schedules created from now on, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
-    /// `user`: each runner runs under the host account of the person who launched it. `process`: each launch chooses.
+    /// `user`: each runner runs under the Unix account of the person who launched it. `process`: runners run under the host
+    /// agent's account, unless the launch or the host asks for `user`.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
-    /// The kind of coding agent; without COMMAND, also its usual program (for `command`, the host's $SHELL).
-    #[arg(long, value_parser = value::agent())]
+    /// The kind of coding agent. If COMMAND is omitted, this also sets the command to that coding agent's usual program. Use
+    /// `--agent command` for no coding agent; the program is then the host's $SHELL, unless COMMAND is given.
+    #[arg(long, value_parser = value::coding_agent_parser())]
     agent: Option<Kind>,
-    /// Idempotency key.
+    /// Idempotency key: repeating the command with the same key has no further effect.
     #[arg(long, value_name = "UUID")]
     request_id: Option<Uuid>,
-    /// The command of its runners.
+    /// The default command of the project's runners.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
 
-/// Prints the projects, or changes one.
+/// Lists projects, or changes or removes one.
 ///
 /// # Errors
 /// Fails when the project is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     let name = match &args.command {
         Some(ProjectsCommand::Set(change @ SetArgs { project: Some(project), .. })) => {
-            return set(app, project, change).await;
+            return update_project(app, project, change).await;
         }
         Some(ProjectsCommand::Remove { project: Some(project), yes, request_id }) => {
             confirm_or_abort(
@@ -96,15 +99,16 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
                 *yes,
                 &format!("Remove project {project}, its ended runners and its secrets? [y/N] "),
             )?;
-            return remove(app, project, *request_id).await;
+            return remove_project(app, project, *request_id).await;
         }
-        // `set` or `remove` without a project is treated as a project name, because a project may be called that.
+        // A project can be named "set" or "remove". So if no project name follows the word, show the project with that name.
         Some(ProjectsCommand::Set(_)) => "set",
         Some(ProjectsCommand::Remove { .. }) => "remove",
         None => args.name.as_deref().unwrap_or_default(),
     };
-    let mut projects = read::projects(app, name, args.stale).await?;
+    let mut projects = cluster_reads::fetch_projects(app, name, args.stale).await?;
     if projects.is_empty() && args.command.is_some() {
+        // The word was meant as a subcommand after all, and the user left out the project's name.
         return Err(Failure::usage("no project is named").next(format!("stratavore projects {name} PROJECT")));
     }
     if projects.is_empty() && !name.is_empty() {
@@ -114,6 +118,7 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     }
     let has_no_projects = projects.is_empty();
     if let Some(state) = &args.state {
+        // `project.runners` counts the project's runners that have not ended.
         projects.retain(|project| (project.runners > 0) == state.eq_ignore_ascii_case("active"));
     }
     view::project::print(app.output(), &projects, args.verbose)?;
@@ -123,17 +128,17 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     OK
 }
 
-async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
+async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
     let request = UpdateProjectRequest {
-        // `call` below fills this in.
+        // `send_request` below fills this in.
         request_id: String::new(),
         weight: args.weight,
         time_zone: args.time_zone.clone(),
         isolation: isolation::to_proto(args.isolation),
         project: project.into(),
-        path: args.path.as_deref().map(|path| new::host_path(Some(path))).transpose()?,
+        path: args.path.as_deref().map(|path| new::absolute_project_path(Some(path))).transpose()?,
         sets_command: args.agent.is_some() || !args.command.is_empty(),
-        // `--agent` without a command selects that agent's usual command.
+        // `--agent` without a command selects that coding agent's usual command.
         command: args
             .agent
             .filter(|_| args.command.is_empty())
@@ -150,22 +155,24 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
             .cause("neither --path, --weight, --time-zone, --isolation, --agent nor a command is given")
             .next("stratavore projects set --help"));
     }
-    let call = async |channel, request_id| {
+    let send_request = async |channel, request_id| {
         client::projects(channel).update_project(UpdateProjectRequest { request_id, ..request.clone() }).await
     };
-    let answer = app.client()?.mutate(&format!("change project {project}"), args.request_id, call).await?;
+    let response =
+        app.client()?.mutate(&format!("change project {project}"), args.request_id, send_request).await?;
+    // These three settings appear only in the verbose table.
     let verbose = args.weight.is_some() || args.time_zone.is_some() || args.isolation.is_some();
-    view::project::print(app.output(), answer.project.as_slice(), verbose)?;
+    view::project::print(app.output(), response.project.as_slice(), verbose)?;
     OK
 }
 
-async fn remove(app: &App, project: &str, request_id: Option<Uuid>) -> Result<ExitCode> {
-    let call = async |channel, request_id| {
+async fn remove_project(app: &App, project: &str, request_id: Option<Uuid>) -> Result<ExitCode> {
+    let send_request = async |channel, request_id| {
         client::projects(channel)
             .remove_project(RemoveProjectRequest { request_id, project: project.into() })
             .await
     };
-    app.client()?.mutate(&format!("remove project {project}"), request_id, call).await?;
+    app.client()?.mutate(&format!("remove project {project}"), request_id, send_request).await?;
     view::print_message(&format!("project {project} is removed"));
     OK
 }

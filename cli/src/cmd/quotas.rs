@@ -1,4 +1,5 @@
-//! The `quotas` command, which shows and sets the limits on what a project, or the whole cluster, may use.
+//! The `quotas` command, which shows and sets quotas. A *quota* limits what a project, or the whole cluster, is allowed to use:
+//! the number of *runners* (commands that the cluster runs), CPU cores, memory, or language-model tokens per day.
 
 use std::process::ExitCode;
 
@@ -27,11 +28,11 @@ pub(crate) struct QuotasArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum QuotasCommand {
-    /// Show the global quotas and every project's, and what is used of them.
+    /// Show the global quotas and each project's quotas, with their current usage.
     #[command(alias = "show")]
     #[command(after_help = "Example:\n  stratavore quotas list")]
     List,
-    /// Change a quota. Lowering one ends no runner.
+    /// Change a quota. Lowering a quota does not stop any runner.
     #[command(after_help = "Examples:\n  stratavore quotas set web max-runners 10\n  \
         stratavore quotas set web max-memory 16G\n  stratavore quotas set --global max-tokens-per-day 50M")]
     Set(SetArgs),
@@ -39,31 +40,34 @@ pub(crate) enum QuotasCommand {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SetArgs {
-    /// A project, or --global for all of them together.
+    /// A project, or --global to limit all projects together.
     #[arg(allow_hyphen_values = true, add = complete::projects())]
     project: String,
-    /// What is limited.
+    /// The quota to change.
     #[arg(ignore_case = true, value_parser = quota_parser())]
     quota: Quota,
-    /// A number of runners, cores (4, 0.5), memory (16G; a bare number is MiB) or tokens (2.5M); or `none`.
+    /// The limit: a number of runners, cores (4, 0.5), memory (16G; a bare number is MiB) or model tokens (2.5M). `none` removes
+    /// the limit.
     #[arg(allow_negative_numbers = true)]
     value: String,
-    /// Idempotency key.
+    /// Idempotency key: a request that is repeated with the same id takes effect only once.
     #[arg(long, value_name = "UUID")]
     request_id: Option<Uuid>,
 }
 
 /// Parses a quota's name, with or without its `max-` prefix.
 fn quota_parser() -> impl TypedValueParser<Value = Quota> {
-    let short = |quota: Quota| quota.name().trim_start_matches("max-");
-    PossibleValuesParser::new(Quota::ALL.map(|it| PossibleValue::new(it.name()).alias(short(it)))).map(
-        move |typed| {
-            Quota::ALL
-                .into_iter()
-                .find(|quota| typed.to_lowercase().ends_with(short(*quota)))
-                .unwrap_or(Quota::Runners)
-        },
+    let short_name = |quota: Quota| quota.name().trim_start_matches("max-");
+    // clap accepts only the listed names, so `find` always succeeds and the fallback is never used.
+    PossibleValuesParser::new(
+        Quota::ALL.map(|quota| PossibleValue::new(quota.name()).alias(short_name(quota))),
     )
+    .map(move |input| {
+        Quota::ALL
+            .into_iter()
+            .find(|quota| input.to_lowercase().ends_with(short_name(*quota)))
+            .unwrap_or(Quota::Runners)
+    })
 }
 
 /// Shows the quotas, or changes one.
@@ -78,7 +82,8 @@ pub(crate) async fn run(app: &App, args: QuotasArgs) -> Result<ExitCode> {
             Some(args.project)
         }
     };
-    // After a change, only the changed quotas are shown. An empty name lists all projects.
+    // After a change, only the quotas of the changed project, or only the global quotas, are shown. An empty `name` requests all
+    // projects.
     let name = changed_project.clone().filter(|name| name != GLOBAL).unwrap_or_default();
     let call = async |channel| {
         client::projects(channel).list_projects(ListProjectsRequest { read: None, name: name.clone() }).await
@@ -94,13 +99,14 @@ pub(crate) async fn run(app: &App, args: QuotasArgs) -> Result<ExitCode> {
 async fn set(app: &App, args: &SetArgs) -> Result<()> {
     let SetArgs { quota, value, request_id, .. } = args;
     let project = Some(args.project.as_str()).filter(|name| *name != GLOBAL);
-    let invalid = |why: String| {
+    let invalid = |reason: String| {
         Failure::usage(format!("{} cannot be {value:?}", quota.name()))
-            .cause(why)
+            .cause(reason)
             .next("stratavore quotas set --help")
     };
     let is_project_runner_quota = *quota == Quota::Runners && project.is_some();
-    let amount = match quota.amount(value) {
+    // `none` is parsed as 0, which means no limit. A project's runner quota cannot be removed.
+    let amount = match quota.parse_amount(value) {
         Ok(0) | Err(_) if is_project_runner_quota => Err("a project's quota is at least 1 runner".into()),
         amount => amount,
     };
@@ -109,7 +115,7 @@ async fn set(app: &App, args: &SetArgs) -> Result<()> {
         project.map_or_else(|| "set the global quota".into(), |name| format!("set the quota of {name}"));
     if *quota == Quota::TokensPerDay {
         let scope = project.map_or_else(|| "global".into(), |name| format!("project:{name}"));
-        return Box::pin(set_tokens(app, &operation, *request_id, scope, amount)).await;
+        return Box::pin(set_daily_token_quota(app, &operation, *request_id, scope, amount)).await;
     }
     let mut request = SetQuotaRequest { project: project.unwrap_or_default().into(), ..Default::default() };
     // A project's runner quota has its own field in the request. All other quotas are given by name.
@@ -124,15 +130,22 @@ async fn set(app: &App, args: &SetArgs) -> Result<()> {
     app.client()?.mutate(&operation, *request_id, call).await.map(drop)
 }
 
-/// Sets the daily token quota, which the cluster stores as a budget. An amount of 0 removes it.
-async fn set_tokens(app: &App, operation: &str, id: Option<Uuid>, scope: String, amount: u64) -> Result<()> {
+/// Sets the daily token quota. The cluster stores this quota as a *budget*, a limit on spending per period. `scope` says whose
+/// spending counts. An amount of 0 removes the budget.
+async fn set_daily_token_quota(
+    app: &App,
+    operation: &str,
+    request_id: Option<Uuid>,
+    scope: String,
+    amount: u64,
+) -> Result<()> {
     let call = async |channel, request_id| {
         let (scope, period, unit) = (scope.clone(), "daily".into(), "tokens".into());
-        let mut budgets = client::budgets(channel);
+        let mut service = client::budgets(channel);
         if amount == 0 {
-            budgets.reset_budget(ResetBudgetRequest { request_id, scope, period, unit, remove: true }).await
+            service.reset_budget(ResetBudgetRequest { request_id, scope, period, unit, remove: true }).await
         } else {
-            budgets
+            service
                 .set_budget(SetBudgetRequest {
                     request_id,
                     scope,
@@ -144,13 +157,18 @@ async fn set_tokens(app: &App, operation: &str, id: Option<Uuid>, scope: String,
                 .await
         }
     };
-    let budgets = match app.client()?.mutate(operation, id, call).await {
+    let budgets = match app.client()?.mutate(operation, request_id, call).await {
+        // There was no budget to remove.
         Err(failure) if failure.reason() == "budget_not_found" => return Ok(()),
         answer => answer?.budgets,
     };
-    if budgets.iter().any(|it| it.period == "daily" && it.unit == "tokens" && it.action == "warn") {
+    // A budget's action says what happens at the limit: `warn` only gives a warning, and `park` makes coding agents wait.
+    if budgets
+        .iter()
+        .any(|budget| budget.period == "daily" && budget.unit == "tokens" && budget.action == "warn")
+    {
         view::print_message(&format!(
-            "this budget only warns; to enforce it: stratavore budget set --scope {scope} daily {amount} --action park"
+            "this budget only warns; to enforce it, run `stratavore budget set --scope {scope} daily {amount} --action park`"
         ));
     }
     Ok(())

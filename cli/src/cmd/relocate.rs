@@ -1,5 +1,5 @@
-//! The `move` command, which continues a session on another host. By default it waits until the current turn (the agent's work on
-//! one message) has ended.
+//! The `move` command, which continues a coding agent's session on another host. By default it waits until the current turn (the
+//! coding agent's work on one message) has ended. A session's *runner* is the command that the cluster runs for it.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use stratavore_proto::v1::{MoveSessionRequest, Session};
 use super::{OK, describe};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
-use crate::{client, complete, read, session, view};
+use crate::{client, cluster_reads, complete, session, view};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A message is printed once a wait has lasted this long.
@@ -24,19 +24,20 @@ pub(crate) struct MoveArgs {
     /// The host to move to.
     #[arg(long, value_name = "HOST", add = complete::hosts())]
     to: String,
-    /// Interrupt a turn instead of waiting for its end; the agent is told to continue.
+    /// Interrupt a turn instead of waiting for its end; after the move, the coding agent is told to continue.
     #[arg(long)]
     now: bool,
 }
 
-/// Moves the session, and returns when its program runs on the new host.
+/// Moves the session, and returns when its coding agent runs on the new host.
 pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
     let moved = Box::pin(move_session(app, &args.session, &args.to, args.now, &view::print_message)).await?;
     view::session::print(app.output(), &[moved])?;
     OK
 }
 
-/// Moves a session to the host `target`. Calls `notify` with a message whenever it has to wait for long.
+/// Moves a session to the host `target`. Calls `notify` with a progress message for each wait that exceeds
+/// [`WAIT_MESSAGE_DELAY`].
 pub(super) async fn move_session(
     app: &App,
     session: &str,
@@ -46,23 +47,26 @@ pub(super) async fn move_session(
 ) -> Result<Session> {
     let session = session::get(app, session).await?;
     let (include_removed, allow_stale) = (false, false);
-    let hosts = read::hosts(app, include_removed, allow_stale).await?.hosts;
+    let hosts = cluster_reads::fetch_hosts(app, include_removed, allow_stale).await?.hosts;
     let host = hosts
         .iter()
         .find(|host| host.name == target)
         .or_else(|| hosts.iter().find(|host| host.id.starts_with(target)));
     // Do not wait if the host is unknown (the request below then fails at once), or if the session is already there.
     if !interrupt_turn && host.is_some_and(|host| host.name != session.host) {
-        let between_turns = async |current: &Session| {
-            // A session is closed once its program has ended and its host has finished saving it.
-            let has_no_program = session::summary(current).closed;
-            Ok(has_no_program
+        let is_between_turns = async |current: &Session| {
+            // A session is closed once its coding agent has exited and the host has finished saving the session.
+            let is_closed = session::latest_report(current).closed;
+            // The states below mean that a turn is under way or about to begin. A "waiting" session waits for a person, a
+            // "throttled" one for a rate limit to pass, and a "parked" one for spending budget or for room on a host.
+            Ok(is_closed
                 || !matches!(
                     current.state.as_str(),
                     "starting" | "working" | "waiting" | "throttled" | "parked"
                 ))
         };
-        poll_until(app, &session, "the end of its turn (--now interrupts it)", notify, between_turns).await?;
+        poll_until(app, &session, "the end of its turn (--now interrupts it)", notify, is_between_turns)
+            .await?;
     }
     let operation = format!("move {}", session.name);
     let call = async |channel, request_id| {
@@ -75,17 +79,25 @@ pub(super) async fn move_session(
             .await
     };
     app.client()?.mutate(&operation, None, call).await?;
-    // The wait also ends if the session has no runner any more (it is not `live`), or if its host has gone silent (`lost`).
+    // Now wait until the session is running again. Stop waiting early if it has no runner any more (it is not `live`), or if
+    // its host has gone silent (`lost`).
     let is_move_over = async |current: &Session| {
-        let runner = describe::get(app, &current.runner).await?.runner.unwrap_or_default();
+        let runner = describe::fetch_runner(app, &current.runner).await?.runner.unwrap_or_default();
         let runs_on_its_host =
             runner.state() == stratavore_proto::v1::RunnerState::Running && runner.host == current.host;
         Ok(!current.live
             || current.state == "lost"
             || (runs_on_its_host && !matches!(current.state.as_str(), "starting" | "pending")))
     };
-    let moved =
-        Box::pin(poll_until(app, &session, &format!("its start on {target}"), notify, is_move_over)).await?;
+    let moved = Box::pin(poll_until(
+        app,
+        &session,
+        &format!("the session to start on {target}"),
+        notify,
+        is_move_over,
+    ))
+    .await?;
+    // The move has failed if the session is not on the target host, or if it has ended with a failure.
     if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
         let cause =
             format!("it is {} on {}: {}", moved.state, moved.host, view::session::status_line(&moved));
@@ -96,11 +108,11 @@ pub(super) async fn move_session(
     Ok(moved)
 }
 
-/// Reads the session repeatedly until `condition` holds, and returns it. `what` names the awaited event in messages.
+/// Reads the session repeatedly until `condition` holds, and returns it. `awaited_event` is used in messages.
 async fn poll_until(
     app: &App,
     session: &Session,
-    what: &str,
+    awaited_event: &str,
     notify: &dyn Fn(&str),
     condition: impl AsyncFn(&Session) -> Result<bool>,
 ) -> Result<Session> {
@@ -111,13 +123,13 @@ async fn poll_until(
             return Ok(current);
         }
         if app.globals.timeout.is_some_and(|timeout| began.elapsed() > timeout) {
-            let failure = Failure::new(Exit::Timeout, format!("timed out waiting for {what}"));
+            let failure = Failure::new(Exit::Timeout, format!("timed out waiting for {awaited_event}"));
             return Err(failure
                 .cause(format!("{} is {}", current.name, current.state))
                 .next(format!("stratavore sessions show {}", current.name)));
         }
         if began.elapsed() > WAIT_MESSAGE_DELAY && !std::mem::replace(&mut notified, true) {
-            notify(&format!("{}: waiting for {what}", current.name));
+            notify(&format!("{}: waiting for {awaited_event}", current.name));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -1,13 +1,16 @@
-//! Keeps the user's context (saved login) up to date after each command. The certificate is renewed after two thirds of its
-//! lifetime. If the cluster has switched to a new CA, which it does when a node is removed, the context trusts that CA from now
-//! on (rule P18 in docs/protocol.md). A failure does not affect the command, and is reported only with `--debug`.
+//! Keeps the user's *context* up to date after each command. A context is the saved information for connecting to one cluster,
+//! including the user's certificate and the cluster's certificate authority (CA).
+//!
+//! The certificate is renewed after two thirds of its lifetime. When a node is removed, the cluster switches to a new CA,
+//! because that node still has the old CA's key. The context is then updated to trust the new CA (rule P18 in docs/protocol.md).
+//! A failed update does not affect the command, and is reported only with `--debug`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use stratavore_certs::Credentials;
 use stratavore_proto::v1::RenewCertificateRequest;
-use stratavore_settings::chain;
 use stratavore_settings::context::Contexts;
+use stratavore_settings::format_error_chain;
 
 use crate::app::App;
 use crate::client::{self, Client};
@@ -18,50 +21,53 @@ use crate::view;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Updates the certificate or the CA of the context that the command used, if that is due.
-pub(crate) async fn if_due(app: &App) {
-    // `target` is the context that the command used, with its name and the file that it is saved in.
+pub(crate) async fn update_context_if_due(app: &App) {
+    // `target` holds the context that the command used, the context's name, and the path of the file in which it is saved.
     let Some((target, client)) = app.target_and_client_if_used() else { return };
-    let Ok(current) = target.credentials() else { return };
-    let new_ca = client.current_ca().filter(|ca| ca != current.ca_der());
-    // `chain` formats an error together with its causes.
-    let (what, renewed) = match new_ca {
-        Some(ca) => ("CA", current.trusting(&ca).map_err(|error| chain(&error))),
-        None if is_renewal_due(&current) => ("certificate", request_renewal(client, &current).await),
+    let Ok(saved) = target.credentials() else { return };
+    // The CA that a node presented when the command connected to it.
+    let presented_ca = client.current_ca();
+    let new_ca = presented_ca.filter(|ca| ca != saved.ca_der());
+    let (renewed_part, renewed) = match new_ca {
+        Some(ca) => ("CA", saved.with_trusted_ca(&ca).map_err(|error| format_error_chain(&error))),
+        None if is_renewal_due(&saved) => ("certificate", request_renewal(client, &saved).await),
         None => return,
     };
     let outcome = renewed.and_then(|renewed| save_in_context(target, &renewed));
     if app.globals.debug {
         let text = match outcome {
-            Ok(()) => format!("the {what} of context {} was renewed", target.name),
-            Err(why) => format!("the {what} of context {} was not renewed: {why}", target.name),
+            Ok(()) => format!("the {renewed_part} of context {} was renewed", target.name),
+            Err(reason) => format!("the {renewed_part} of context {} was not renewed: {reason}", target.name),
         };
         view::print_message(&format!("debug: {}", crate::filter::one_line(&text)));
     }
 }
 
-/// Whether the certificate is old enough to renew. Even an expired one can be renewed, because nodes admit a key by their list of
-/// registered keys and not by the certificate's dates.
-fn is_renewal_due(current: &Credentials) -> bool {
+/// Whether the certificate is old enough to renew. Even an expired certificate can be renewed, because a node checks only that
+/// the client's public key is registered, and ignores the certificate's dates.
+fn is_renewal_due(saved: &Credentials) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    current.validity().is_ok_and(|validity| validity.renewal_due(now))
+    saved.validity().is_ok_and(|validity| validity.renewal_due(now))
 }
 
-async fn request_renewal(client: &Client, current: &Credentials) -> Result<Credentials, String> {
-    let csr_der = current.key().csr_der().map_err(|error| chain(&error))?;
-    let answer = client
+async fn request_renewal(client: &Client, saved: &Credentials) -> Result<Credentials, String> {
+    let csr_der = saved.key().csr_der().map_err(|error| format_error_chain(&error))?;
+    // `read_within` makes the call, and gives up after `TIMEOUT`.
+    let response = client
         .read_within(TIMEOUT, "renew the certificate", async |channel| {
             let request = RenewCertificateRequest { csr_der: csr_der.clone().into() };
             client::cluster(channel).renew_certificate(request).await
         })
         .await
         .map_err(|failure| failure.render().trim_end().to_owned())?;
-    let renewed = current.renewed(&answer.ca_der, &answer.certificate_der);
-    // Only the cluster could have answered, but still check that the new certificate names the same identity.
-    renewed.map_err(|error| chain(&error)).and_then(|renewed| {
-        if renewed.identity() == current.identity() {
+    let renewed = saved.with_certificate(&response.ca_der, &response.certificate_der);
+    // The response came over an authenticated connection. As a precaution, still check that the new certificate names the same
+    // identity as the old one.
+    renewed.map_err(|error| format_error_chain(&error)).and_then(|renewed| {
+        if renewed.identity() == saved.identity() {
             Ok(renewed)
         } else {
-            Err("it was issued to a different identity".into())
+            Err("the new certificate was issued to a different identity".into())
         }
     })
 }
@@ -76,7 +82,7 @@ fn save_in_context(target: &Target, renewed: &Credentials) -> Result<(), String>
         }
         Ok(())
     })
-    .map_err(|error| chain(&error))
+    .map_err(|error| format_error_chain(&error))
 }
 
 #[cfg(test)]
@@ -91,20 +97,20 @@ mod tests {
     const CLUSTER: &str = "0123456789abcdef";
     const DAY_S: u64 = 86_400;
 
-    fn now() -> u64 {
+    fn now_s() -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
     }
 
-    fn issued(ca: &Ca, days_ago: u64) -> Credentials {
+    fn issue_credentials(ca: &Ca, days_ago: u64) -> Credentials {
         let identity = Identity::User { cluster: CLUSTER.to_owned(), name: "u".to_owned() };
         let key = KeyPair::generate().unwrap();
-        let validity = Validity::for_identity(&identity, now() - days_ago * DAY_S);
+        let validity = Validity::for_identity(&identity, now_s() - days_ago * DAY_S);
         let certificate = ca.issue(&key.public(), &identity, &[], validity).unwrap();
         Credentials::new(ca.certificate_der(), &certificate, key).unwrap()
     }
 
     /// Saves a context with these credentials in `dir`, replacing any earlier one.
-    fn target(dir: &Path, credentials: &Credentials) -> Target {
+    fn save_context(dir: &Path, credentials: &Credentials) -> Target {
         let file = dir.join("contexts.yaml");
         let context = Context {
             cluster_id: CLUSTER.to_owned(),
@@ -123,11 +129,11 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_due_from_two_thirds_of_the_lifetime_on() {
+    fn renewal_is_due_after_two_thirds_of_the_lifetime() {
         let dir = tempfile::tempdir().unwrap();
-        let ca = Ca::generate(CLUSTER, now() - 500 * DAY_S).unwrap();
+        let ca = Ca::generate(CLUSTER, now_s() - 500 * DAY_S).unwrap();
         for (days_ago, is_due) in [(0, false), (240, false), (250, true), (360, true), (470, true)] {
-            let target = target(dir.path(), &issued(&ca, days_ago));
+            let target = save_context(dir.path(), &issue_credentials(&ca, days_ago));
             assert_eq!(is_renewal_due(&target.credentials().unwrap()), is_due, "{days_ago} days old");
         }
     }
@@ -135,14 +141,14 @@ mod tests {
     #[test]
     fn a_context_that_was_changed_meanwhile_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
-        let ca = Ca::generate(CLUSTER, now() - 500 * DAY_S).unwrap();
-        let (old, fresh) = (issued(&ca, 300), issued(&ca, 0));
-        let before = target(dir.path(), &old);
-        save_in_context(&before, &fresh).unwrap();
-        assert_eq!(saved_certificate(&before), fresh.certificate_pem());
-        let other = issued(&ca, 1);
-        target(dir.path(), &other);
-        save_in_context(&before, &fresh).unwrap();
-        assert_eq!(saved_certificate(&before), other.certificate_pem());
+        let ca = Ca::generate(CLUSTER, now_s() - 500 * DAY_S).unwrap();
+        let (old, fresh) = (issue_credentials(&ca, 300), issue_credentials(&ca, 0));
+        let original = save_context(dir.path(), &old);
+        save_in_context(&original, &fresh).unwrap();
+        assert_eq!(saved_certificate(&original), fresh.certificate_pem());
+        let other = issue_credentials(&ca, 1);
+        save_context(dir.path(), &other);
+        save_in_context(&original, &fresh).unwrap();
+        assert_eq!(saved_certificate(&original), other.certificate_pem());
     }
 }

@@ -1,5 +1,6 @@
-//! The `resources` command, which compares the slots, CPU and memory that each project has reserved with the total of the ready
-//! hosts. A slot is a unit of a host's capacity; a runner takes one by default.
+//! The `resources` command. It shows how many slots and how much CPU and memory each project has reserved, next to the total
+//! capacity of the hosts in the state `ready`. A slot is a unit of a host's capacity. Each runner (a command that the cluster
+//! runs) takes one slot by default.
 
 use std::process::ExitCode;
 
@@ -8,23 +9,24 @@ use stratavore_proto::v1::{HostState, Resources};
 use super::OK;
 use crate::app::App;
 use crate::errors::Result;
-use crate::{read, view};
+use crate::{cluster_reads, view};
 
-/// Prints the reservations and the hosts' total.
+/// Prints the reservations and the total capacity.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
-    let (any_name, include_removed, allow_stale) = ("", false, false);
-    let projects = read::projects(app, any_name, allow_stale).await?;
-    let hosts = read::hosts(app, include_removed, allow_stale).await?.hosts;
-    let ready = hosts.iter().filter(|host| host.state() == HostState::Ready);
-    let offered = ready.map(|host| Resources {
+    // An empty name selects all projects.
+    let (project_name, include_removed, allow_stale) = ("", false, false);
+    let projects = cluster_reads::fetch_projects(app, project_name, allow_stale).await?;
+    let hosts = cluster_reads::fetch_hosts(app, include_removed, allow_stale).await?.hosts;
+    let ready_hosts = hosts.iter().filter(|host| host.state() == HostState::Ready);
+    let capacities = ready_hosts.map(|host| Resources {
         runners: 0,
         slots: host.slots.into(),
         cpu_milli: host.cpu_milli,
         memory_bytes: host.memory_bytes,
     });
-    view::quota::print_resources(app.output(), &projects, view::quota::sum(offered))?;
+    view::quota::print_resources(app.output(), &projects, view::quota::sum_resources(capacities))?;
     OK
 }

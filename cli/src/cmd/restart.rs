@@ -1,4 +1,5 @@
-//! The `restart` command, which starts a live or ended runner again under the same id.
+//! The `restart` command, which starts a runner again under the same id, whether or not it has ended. A runner is one program
+//! that the cluster runs on a host.
 
 use std::process::ExitCode;
 
@@ -18,7 +19,7 @@ pub(crate) struct RestartArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "RUNNER", add = complete::runners())]
     pub(crate) runner: String,
-    /// Idempotency key.
+    /// Idempotency key: repeating the command with the same key does not restart the runner again.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
 }

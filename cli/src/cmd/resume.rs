@@ -1,9 +1,10 @@
-//! The `resume` and `fork` commands. A session is a coding agent's conversation together with its files, and it outlives its
-//! runners. `resume` launches a new runner for a session that has none. `fork` launches a new session from a copy of an existing
-//! one.
+//! The `resume` and `fork` commands. A *session* is the conversation of a coding agent, such as Claude Code, together with its
+//! files. A *runner* is the process that runs a session on a host, and the session outlives it. `resume` launches a new runner
+//! for a session that has none. `fork` launches a new session from a copy of an existing session.
 //!
-//! A session runs in one of three modes: with the agent's own terminal screen, as a chat of text lines, or as a task that exits
-//! when its work is done.
+//! A session runs in one of three modes: with the coding agent's own terminal screen, as a *chat* in lines of text, or as a
+//! *task* that exits when its work is done. A *turn* is one message to the coding agent, and all its work on that message. A
+//! *checkpoint* is a saved copy of the session's files at one moment.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -28,31 +29,33 @@ use crate::view;
 // The options that `resume`, `fork` and `salvage restore` share.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ResumeOptions {
-    /// Resume on this host.
+    /// Run the session on this host.
     #[arg(long, value_name = "HOST", add = complete::hosts())]
     host: Option<String>,
     /// Name of the new runner.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Send the agent this message first; a task exits when it has dealt with it.
+    /// Send this message to the coding agent first. A session that runs as a task exits once the message has been handled.
     #[arg(short = 'm', long, value_name = "TEXT")]
     message: Option<String>,
-    /// Chat in lines of text instead of the agent's own screen; the default for a task without --message.
+    /// Chat in lines of text instead of showing the coding agent's own screen. This is the default for a session that ran as a
+    /// task, unless --message is given.
     #[arg(long)]
     chat: bool,
-    /// Set one more environment variable.
-    #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::env_var)]
+    /// Set an environment variable, in addition to those that the session already has.
+    #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::parse_env_var)]
     env: Vec<(String, String)>,
-    /// `user`: run under your own account on the host. The default is the session's previous setting, or the project's.
+    /// With `user`, the session runs under your own Unix account on the host. The default is the session's previous setting, or
+    /// the project's setting.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
-    /// Do not attach.
+    /// Do not attach to the session's terminal.
     #[arg(short = 'd', long)]
     detach: bool,
     /// Idempotency key.
     #[arg(long, value_name = "UUID")]
     request_id: Option<Uuid>,
-    /// A new command line for the same agent; by default the session's previous one.
+    /// A new command line for the same coding agent. The default is the session's previous command line.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
@@ -71,7 +74,7 @@ pub(crate) struct ForkArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// Copy the conversation and the files as of the end of this turn; 0 is the beginning.
+    /// Copy the conversation and the files as they were at the end of this turn. Turn 0 is the start of the session.
     #[arg(long, value_name = "TURN")]
     at: Option<u32>,
     #[command(flatten)]
@@ -82,19 +85,23 @@ pub(crate) async fn run(app: &App, args: ResumeArgs) -> Result<ExitCode> {
     resume(app, &args.session, &args.options).await
 }
 
-/// Resumes a session. If it is already running, an interactive user is attached to it; other callers get the cluster's error.
+/// Resumes a session. If the session is already running, this attaches to it instead, provided that [`should_attach`] is true and
+/// there is no message to send. Otherwise a running session is an error.
 pub(crate) async fn resume(app: &App, name: &str, options: &ResumeOptions) -> Result<ExitCode> {
-    // To adopt a session is to register one that exists only as stored files, for example after an import.
+    // Some sessions exist only as stored files, for example after an import. *Adopting* one adds it to the cluster's sessions.
     let session = session::get_or_adopt(app, name).await?;
-    let session_spec = SessionSpec { origin: None, ..session::spec(&session) };
-    match Box::pin(start(app, &session, session_spec, options)).await {
+    // `origin` is the source from which a new session is copied, so a resumed session must have none.
+    let session_spec = SessionSpec { origin: None, ..session::session_launch_settings(&session) };
+    match Box::pin(launch_runner(app, &session, session_spec, options)).await {
         // `session_owned` means that the session already has a runner.
         Err(failure)
-            if failure.reason() == "session_owned" && attaches(app, options) && options.message.is_none() =>
+            if failure.reason() == "session_owned"
+                && should_attach(app, options)
+                && options.message.is_none() =>
         {
-            let live = session::get(app, &session.id).await?;
-            view::print_message(&format!("{} is live already", live.name));
-            Box::pin(attach::to(app, &live.name)).await
+            let running_session = session::get(app, &session.id).await?;
+            view::print_message(&format!("{} is already running", running_session.name));
+            Box::pin(attach::attach_to_runner(app, &running_session.name)).await
         }
         other => other,
     }
@@ -102,17 +109,19 @@ pub(crate) async fn resume(app: &App, name: &str, options: &ResumeOptions) -> Re
 
 pub(crate) async fn fork(app: &App, args: ForkArgs) -> Result<ExitCode> {
     let session = session::get(app, &args.session).await?;
-    let with_files = false;
-    let content = content::read_fresh(app, &session, with_files).await?;
+    // Try to take a new checkpoint, and then read the session's *records*: the stored log of its messages and checkpoints.
+    // `content.end` is the position at which the records end, so its offset is 0 if there are none.
+    let with_transcript_files = false;
+    let content = content::checkpoint_and_read(app, &session, with_transcript_files).await?;
     if args.at.is_some() || content.end.offset == 0 {
-        // This call only checks that there is a checkpoint to start from.
+        // Fail early if there is no checkpoint for the requested turn, or if the session has stored nothing yet.
         content.checkpoint_of_turn(&session, args.at)?;
     }
     fork_at(app, &session, content.end, args.at, &args.options).await
 }
 
-/// Launches a new session that starts with a copy of `parent` up to the position `end` in its stored records. With `turn`,
-/// the copy ends with that turn.
+/// Launches a new session that starts as a copy of `parent`. The copy includes the parent's stored records up to the position
+/// `end`. If `turn` is given, the copy ends with that turn instead.
 pub(crate) async fn fork_at(
     app: &App,
     parent: &Session,
@@ -120,34 +129,44 @@ pub(crate) async fn fork_at(
     turn: Option<u32>,
     options: &ResumeOptions,
 ) -> Result<ExitCode> {
+    // `scope` names the session to copy. `epoch` identifies one run of that session, and `offset` a position in the records of
+    // that run.
     let origin = Some(SessionOrigin { scope: parent.id.clone(), epoch: end.epoch, offset: end.offset, turn });
     let session_spec = SessionSpec {
         id: String::new(),
         origin,
         workspace: Workspace::Worktree.into(),
-        ..session::spec(parent)
+        ..session::session_launch_settings(parent)
     };
-    Box::pin(start(app, parent, session_spec, options)).await
+    Box::pin(launch_runner(app, parent, session_spec, options)).await
 }
 
-fn attaches(app: &App, options: &ResumeOptions) -> bool {
+fn should_attach(app: &App, options: &ResumeOptions) -> bool {
     !options.detach && launch::is_interactive_output(app)
 }
 
-/// Resumes a session as a chat without a terminal, and does not print the new runner.
-pub(super) async fn as_chat(app: &App, name: &str, message: Option<&str>, no_queue: bool) -> Result<()> {
+/// Resumes a session as a chat without a terminal, and does not print the new runner. If `no_queue` is set and the runner would
+/// have to wait for quota or for a host, the call fails instead.
+pub(super) async fn resume_as_chat(
+    app: &App,
+    name: &str,
+    message: Option<&str>,
+    no_queue: bool,
+) -> Result<()> {
     let session = session::get_or_adopt(app, name).await?;
     let options =
         ResumeOptions { message: message.map(String::from), chat: true, detach: true, ..Default::default() };
-    let session_spec = SessionSpec { origin: None, ..session::spec(&session) };
-    let mut request =
-        LaunchRunnersRequest { no_queue, ..Box::pin(request(app, &session, session_spec, &options)).await? };
+    let session_spec = SessionSpec { origin: None, ..session::session_launch_settings(&session) };
+    let mut request = LaunchRunnersRequest {
+        no_queue,
+        ..Box::pin(build_request(app, &session, session_spec, &options)).await?
+    };
     request.spec.iter_mut().for_each(|spec| (spec.tty, spec.no_stdin) = (false, false));
     launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
 }
 
-/// Launches a runner for `session_spec`, then attaches to it or prints it. An empty session id in the spec means a fork.
-async fn start(
+/// Launches a runner for `session_spec`, then attaches to the runner or prints it. An empty id in `session_spec` means a fork.
+async fn launch_runner(
     app: &App,
     session: &Session,
     session_spec: SessionSpec,
@@ -155,32 +174,44 @@ async fn start(
 ) -> Result<ExitCode> {
     let operation =
         format!("{} {}", if session_spec.id.is_empty() { "fork" } else { "resume" }, session.name);
-    let request = Box::pin(request(app, session, session_spec, options)).await?;
-    launch::finish(
+    let request = Box::pin(build_request(app, session, session_spec, options)).await?;
+    launch::print_or_attach(
         app,
         launch::send(app, &operation, options.request_id, &request).await?,
-        attaches(app, options),
+        should_attach(app, options),
     )
     .await
 }
 
-/// Builds the launch request from the spec with which `session` last ran, changed as `options` say.
-async fn request(
+/// Builds the launch request. It starts from `session.spec`, the settings of the session's last runner, and makes the changes
+/// that `options` asks for. `session_spec` becomes the session-specific part of the new runner's settings.
+async fn build_request(
     app: &App,
     session: &Session,
     mut session_spec: SessionSpec,
     options: &ResumeOptions,
 ) -> Result<LaunchRunnersRequest> {
-    let (mut spec, kind, is_fork) =
-        (session.spec.clone().unwrap_or_default(), session::kind(session), session_spec.id.is_empty());
+    let (mut spec, kind, is_fork) = (
+        session.spec.clone().unwrap_or_default(),
+        session::coding_agent_kind(session),
+        session_spec.id.is_empty(),
+    );
     if kind == Kind::Command && (options.chat || options.message.is_some()) {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
             .cause("it is a plain command")
-            .next("stratavore send types into it"));
+            .next("run `stratavore send` to type into it"));
     }
-    // The project may be missing if the cluster was restored from a backup that is older than the session.
-    let (quota_min, agent) = (1, None);
-    new::ensure(app, &session.project, Path::new(&spec.workdir), quota_min, agent).await?;
+    // The project might be missing if the cluster was restored from a backup that is older than the session. A new project's
+    // quota allows at least `min_runners` runners at once.
+    let (min_runners, coding_agent) = (1, None);
+    new::create_project_if_missing(
+        app,
+        &session.project,
+        Path::new(&spec.workdir),
+        min_runners,
+        coding_agent,
+    )
+    .await?;
     spec.env.retain(|var| options.env.iter().all(|(name, _)| *name != var.name));
     spec.env.extend(
         options.env.iter().cloned().map(|(name, value)| stratavore_proto::v1::EnvVar { name, value }),
@@ -189,15 +220,18 @@ async fn request(
         spec.command.clone_from(&options.command);
         session_spec.chat = false;
     }
+    // Find out whether the command would run as a task if no chat were requested.
     let wants_chat = false;
     let is_task = kind != Kind::Command && kind.mode(&spec.command, wants_chat, spec.tty) == Mode::Task;
-    // `own_id` is the agent program's own id for the conversation.
-    let has_begun = !session::summary(session).own_id.is_empty();
+    // `own_id` is the coding agent's own id for the conversation. It is empty until the conversation has begun.
+    let has_begun = !session::latest_report(session).own_id.is_empty();
+    // A task that has already begun and gets no new message has nothing to do, so it is resumed as a chat.
     session_spec.chat =
         options.chat || if is_task { options.message.is_none() && has_begun } else { session_spec.chat };
+    // `program` names the executable that a host must have installed to be given this session.
     (session_spec.message, session_spec.program) =
-        (options.message.clone().unwrap_or_default(), session_args::program(&spec));
-    // `home` names the stored copy of the user's personal settings for the agent program.
+        (options.message.clone().unwrap_or_default(), session_args::required_program(&spec));
+    // `home` names the stored copy of the user's personal settings for the coding agent.
     if session_spec.home.is_empty() {
         session_spec.home =
             upload_settings(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
@@ -205,12 +239,12 @@ async fn request(
     if is_fork || options.host.is_some() {
         spec.host = options.host.clone().unwrap_or_default();
     }
-    if let Some(window) = raw::window_size().filter(|_| attaches(app, options)) {
+    if let Some(window) = raw::window_size().filter(|_| should_attach(app, options)) {
         (spec.rows, spec.cols) = (window.rows, window.cols);
     }
-    // A priority above 0 needs the operator role, which the user who resumes the session may not have.
+    // A priority above 0 needs the operator role, which the user who resumes the session might not have.
     spec.priority = spec.priority.min(0);
-    // `--god` lets an operator exceed quotas and budgets. It is not inherited from the session's previous run.
+    // `--god` lets an operator exceed quotas and spending limits. It is not inherited from the session's previous run.
     spec.god = launch::god_reason(app)?;
     if options.isolation.is_some() {
         spec.isolation = isolation::to_proto(options.isolation);

@@ -1,5 +1,6 @@
-//! The `rewind` command, which resets a session's files to their state at the end of an earlier turn. A turn is one message and
-//! the coding agent's work on it. The conversation is not changed.
+//! The `rewind` command, which resets a session's files to their state at the end of an earlier turn. A session is a conversation
+//! with a coding agent, together with the files that it works on. A turn is one message and the coding agent's work on it.
+//! Rewinding does not change the conversation.
 
 use std::process::ExitCode;
 
@@ -14,27 +15,32 @@ use crate::{complete, view};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RewindArgs {
-    /// Name, id or unique id prefix.
+    /// The session's name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// Restore the files as they were at the end of this turn; 0 is the beginning.
+    /// Restore the files as they were at the end of this turn; 0 means before the first turn.
     #[arg(long, value_name = "TURN")]
     to: u32,
 }
 
 pub(crate) async fn run(app: &App, args: RewindArgs) -> Result<ExitCode> {
-    // A session that exists only as stored files, as after an import, is registered (adopted) first.
+    // The cluster might hold a session's data without having registered the session, for example after an import. Such a session
+    // is registered ("adopted") first.
     let session = session::get_or_adopt(app, &args.session).await?;
-    // A checkpoint is a saved state of the session's files. `read_fresh` first asks the host to make one of the current files.
+    // A checkpoint is a saved state of the session's files. `checkpoint_and_read` asks the session's host to checkpoint the
+    // current files, which preserves the versions that the rewind replaces. It then reads the session's checkpoints. The
+    // transcript files, which hold the conversation, are not needed here.
     let with_transcript_files = false;
-    let turn = content::read_fresh(app, &session, with_transcript_files)
+    // If the requested turn has no checkpoint of its own, `turn` is the next turn that has one.
+    let turn = content::checkpoint_and_read(app, &session, with_transcript_files)
         .await?
         .checkpoint_of_turn(&session, Some(args.to))?
         .turn;
+    // The files are on the session's host, so that host restores them. The request reaches it through a tunnel.
     tunnel::run_on_host(app, &session, Purpose::Rewind(turn)).await?;
     view::session::print(app.output(), &[session::get(app, &session.id).await?])?;
     view::print_message(&format!(
-        "the files are back at turn {turn}; for the replaced ones: stratavore salvage list {}",
+        "the files are back at turn {turn}; to find the versions that were replaced, run `stratavore salvage list {}`",
         session.name
     ));
     OK

@@ -1,5 +1,9 @@
-//! The `runners` command (alias `ps`), which lists runners. Its subcommand `adopt` takes in a runner that the cluster has forgotten
-//! through a restore from a backup. `declare-dead` gives up on a *lost* runner, one whose host does not answer.
+//! The `runners` command (alias `ps`), which lists runners. A *runner* is one program that the cluster runs on a host. It is
+//! *live* until it has ended.
+//!
+//! After a restore from a backup, hosts can have runners that the cluster no longer knows. The cluster lists them under the
+//! project `orphaned`, and the subcommand `adopt` moves such a runner into a real project. The subcommand `declare-dead` gives
+//! up on a *lost* runner, whose host does not answer.
 
 use std::process::ExitCode;
 
@@ -13,9 +17,9 @@ use super::{OK, confirm_or_abort, describe, observed_position};
 use crate::app::App;
 use crate::args::{Output, State};
 use crate::client;
+use crate::cluster_reads;
 use crate::complete;
 use crate::errors::Result;
-use crate::read;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -28,32 +32,32 @@ pub(crate) struct RunnersArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum RunnersCommand {
-    /// Move a runner out of project `orphaned` (found on a host, unknown to the cluster) into a project.
+    /// Move an orphaned runner (one that the cluster has forgotten through a restore) into a project.
     #[command(after_help = "Example:\n  stratavore runners adopt orphaned-1 --project web --name web-9")]
     Adopt {
         /// Name, id or unique id prefix.
         #[arg(value_name = "RUNNER", add = complete::runners())]
         runner: String,
-        /// The project to move it to; it counts against that project's quota.
+        /// The project to move the runner to; the runner then counts against that project's quota.
         #[arg(long, value_name = "PROJECT", add = complete::projects())]
         project: String,
         /// A new name for the runner.
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
-        /// Idempotency key.
+        /// Idempotency key: repeating the command with the same key has no further effect.
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
-    /// Declare a lost runner dead: it ends, or starts elsewhere (--on-disconnect stop).
+    /// Declare a lost runner dead; it restarts on another host if its launch allowed that (--on-disconnect stop).
     #[command(after_help = "Example:\n  stratavore runners declare-dead web-1")]
     DeclareDead {
         /// Name, id or unique id prefix.
         #[arg(value_name = "RUNNER", add = complete::runners())]
         runner: String,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(short = 'y', long)]
         yes: bool,
-        /// Idempotency key.
+        /// Idempotency key: repeating the command with the same key has no further effect.
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
@@ -70,10 +74,10 @@ pub(crate) struct RunnersListArgs {
     /// Include runners that have ended.
     #[arg(short = 'a', long)]
     pub(crate) all: bool,
-    /// Only those in these states; `failed` also finds commands that ended with an error.
+    /// Only runners in these states; `failed` also matches runners whose program exited with an error.
     #[arg(long, visible_alias = "status", value_enum, ignore_case = true, value_delimiter = ',')]
     pub(crate) state: Vec<State>,
-    /// Answer from the node's own state, without asking the leader.
+    /// Let the contacted node answer without asking the Raft leader; the answer might be outdated.
     #[arg(long)]
     pub(crate) stale: bool,
     /// Show more columns.
@@ -81,27 +85,30 @@ pub(crate) struct RunnersListArgs {
     pub(crate) verbose: bool,
 }
 
-/// Prints runners, the live ones by default, or adopts one, or declares one dead.
+/// Runs the subcommand if there is one, and otherwise lists the runners.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: RunnersArgs) -> Result<ExitCode> {
     match args.command {
-        None => show(app, args.list).await,
+        None => print_runners(app, args.list).await,
         Some(RunnersCommand::Adopt { runner, project, name, request_id }) => {
             let name = name.unwrap_or_default();
             let request = AdoptRunnerRequest { runner, project, name, ..Default::default() };
             adopt(app, request, request_id).await
         }
         Some(RunnersCommand::DeclareDead { runner, yes, request_id }) => {
-            // The request carries the Raft log position of this read, so that it cannot affect a later start of the runner.
-            let seen = observed_position(describe::get(app, &runner).await?.info);
+            // The runner might start again while the user is being asked, and that new start must not be declared dead. So read
+            // the runner first, and send the Raft log position of that read with the request. The cluster refuses the request if
+            // the runner has started since that position. The position has the type `Epoch`, because an epoch (one start of a
+            // runner) is also identified by a log position: that of the entry that assigned the runner to its host.
+            let read_position = observed_position(describe::fetch_runner(app, &runner).await?.info);
             confirm_or_abort(
                 app,
                 yes,
                 &format!("Are you sure that no process of {runner} runs any more? [y/N] "),
             )?;
-            declare_dead(app, &runner, seen, request_id).await
+            declare_dead(app, &runner, read_position, request_id).await
         }
     }
 }
@@ -122,13 +129,14 @@ async fn adopt(app: &App, request: AdoptRunnerRequest, request_id: Option<Uuid>)
 async fn declare_dead(
     app: &App,
     runner: &str,
-    seen: Option<Epoch>,
+    read_position: Option<Epoch>,
     request_id: Option<Uuid>,
 ) -> Result<ExitCode> {
     let answer = app
         .client()?
         .mutate(&format!("declare {runner} dead"), request_id, async |channel, request_id| {
-            let request = DeclareRunnerDeadRequest { request_id, runner: runner.to_owned(), seen };
+            let request =
+                DeclareRunnerDeadRequest { request_id, runner: runner.to_owned(), seen: read_position };
             client::runners(channel).declare_runner_dead(request).await
         })
         .await?;
@@ -137,32 +145,35 @@ async fn declare_dead(
     OK
 }
 
-async fn show(app: &App, args: RunnersListArgs) -> Result<ExitCode> {
+async fn print_runners(app: &App, args: RunnersListArgs) -> Result<ExitCode> {
     let filter = RunnerFilter {
         runners: Vec::new(),
         project: args.project.or(args.only).unwrap_or_default(),
         states: args.state.iter().map(|state| state.to_proto().into()).collect(),
-        include_ended: args.all || args.state.iter().copied().any(State::is_ended),
+        include_ended: args.all || args.state.iter().copied().any(State::has_ended),
     };
-    let mut runners = list(app, filter, args.stale).await?;
+    let mut runners = fetch_runners(app, filter, args.stale).await?;
     runners.sort_by(|a, b| (a.created_at_unix_ms, &a.name).cmp(&(b.created_at_unix_ms, &b.name)));
     view::runner::print(app.output(), &runners, args.verbose)?;
     if runners.is_empty() && app.output() == Output::Table {
-        let ended = if args.all || !args.state.is_empty() { "" } else { "ended ones are shown with --all, " };
-        view::print_message(&format!("no such runners; {ended}new ones start with stratavore PROJECT"));
+        let hint_about_ended =
+            if args.all || !args.state.is_empty() { "" } else { "to include ended runners, add --all; " };
+        view::print_message(&format!(
+            "no runners found; {hint_about_ended}to start a runner, run `stratavore PROJECT`"
+        ));
     }
     OK
 }
 
-/// Returns a project's live runners as candidates for attaching. Running and starting ones come first, and within each group the
-/// newest.
+/// Returns a project's live runners, as candidates whose terminal the user can attach to. Runners that are running or starting
+/// come before the others. Within each of these two groups, the newest runner comes first.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn live_of(app: &App, project: &str) -> Result<Vec<Runner>> {
+pub(crate) async fn list_live_runners(app: &App, project: &str) -> Result<Vec<Runner>> {
     let filter = RunnerFilter { project: project.to_owned(), ..Default::default() };
     let stale = false;
-    let mut runners = list(app, filter, stale).await?;
+    let mut runners = fetch_runners(app, filter, stale).await?;
     runners.retain(|runner| !view::runner::is_ended(runner));
     runners.sort_by_key(|runner| {
         (
@@ -173,15 +184,15 @@ pub(crate) async fn live_of(app: &App, project: &str) -> Result<Vec<Runner>> {
     Ok(runners)
 }
 
-/// Returns all runners that match the filter. With `stale`, the node answers from its own state, and a note says at which Raft
-/// index that is.
+/// Returns all runners that match the filter. With `stale`, the contacted node answers from its own copy of the cluster's
+/// state, and this function prints the Raft index of that copy.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-async fn list(app: &App, filter: RunnerFilter, stale: bool) -> Result<Vec<Runner>> {
-    let (runners, index) = read::runners(app, &filter, stale).await?;
+async fn fetch_runners(app: &App, filter: RunnerFilter, stale: bool) -> Result<Vec<Runner>> {
+    let (runners, index) = cluster_reads::fetch_runners(app, &filter, stale).await?;
     if stale {
-        view::print_message(&format!("stale: a node's own state at index {index}"));
+        view::print_message(&format!("stale: this is one node's copy of the state, at Raft index {index}"));
     }
     Ok(runners)
 }

@@ -1,16 +1,17 @@
-//! The `salvage` command, which finds and recovers file changes that no running session has. Each find is an *item*, and is
-//! stored as a checkpoint: a saved state of the session's files. Items have three sources:
+//! The `salvage` command, which lists and recovers file changes that are stored in the cluster but are not part of any running
+//! session. A *session* is one conversation with a coding agent, together with its files. Each recoverable set of changes is an
+//! *item*, and is stored as a *checkpoint*, a snapshot of the session's files. Items have three sources:
 //!
-//! - "resting": the files of a session that has no runner.
+//! - "resting": the files of a session that is not running.
 //! - "late": changes that a disconnected host made after the session had continued elsewhere.
-//! - "rewound": the files from before a `rewind`.
+//! - "rewound": the files as they were before `stratavore rewind` put an earlier checkpoint in their place.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use stratavore_journal::{Mark, Point, Why, names};
+use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, names};
 use stratavore_proto::v1::{ListSessionsRequest, Session};
 
 use super::OK;
@@ -29,7 +30,7 @@ pub(crate) struct SalvageArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// List the changes of resting sessions, the work of hosts that were cut off, and files from before a rewind.
+    /// List recoverable files: from sessions that are not running, from disconnected hosts, and from before a rewind.
     #[command(after_help = "Example:\n  stratavore salvage list web-1")]
     List {
         /// Only items of this session.
@@ -39,7 +40,7 @@ enum Action {
     /// Start a new session from an item.
     #[command(after_help = "Example:\n  stratavore salvage restore 3f2a9c1e")]
     Restore {
-        /// The item, as `salvage list` names it.
+        /// The item's name, as shown by `stratavore salvage list`.
         item: String,
         #[command(flatten)]
         options: ResumeOptions,
@@ -47,7 +48,7 @@ enum Action {
     /// Write an item's files into a new directory on this machine.
     #[command(after_help = "Example:\n  stratavore salvage export 3f2a9c1e rescued")]
     Export {
-        /// The item, as `salvage list` names it.
+        /// The item's name, as shown by `stratavore salvage list`.
         item: String,
         dir: PathBuf,
     },
@@ -55,7 +56,8 @@ enum Action {
 
 #[derive(Debug, Serialize)]
 struct Item {
-    /// The item's name: the session's short id, followed by `@late-EPOCH`, `@rewind-N` or nothing.
+    /// The item's name: the session's short id, followed by `@late-EPOCH`, `@rewind-N` or nothing. `EPOCH` identifies one start
+    /// of the session.
     item: String,
     /// The session's id.
     session: String,
@@ -66,22 +68,26 @@ struct Item {
     files_changed: u32,
     /// When the checkpoint was taken, in RFC 3339 format.
     taken_at: Option<String>,
-    /// A hint at the content: the agent's last sentence, or the turn after which the files were rewound.
+    /// A hint at the content: the last thing that was said in the conversation. For a rewound item, it is instead the number of
+    /// the last turn before the rewind. A turn is the coding agent's work on one message.
     last: String,
-    /// The item's position in the session's stored records. `None` means their current end.
+    /// The cluster stores a session as a sequence of records, such as messages and checkpoints. The item consists of the records
+    /// up to this position. `None` means all records.
     #[serde(skip)]
     end: Option<Point>,
 }
 
 pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
     match args.action.unwrap_or(Action::List { session: None }) {
-        Action::List { session } => list(app, session).await?,
+        Action::List { session } => print_items(app, session).await?,
         Action::Restore { item, options } => {
-            let (session, end) = find(app, &item).await?;
+            let (session, end) = resolve_item(app, &item).await?;
+            // Launch a copy of the session, made from its records up to `end`.
             return resume::fork_at(app, &session, end, None, &options).await;
         }
         Action::Export { item, dir } => {
-            let (session, end) = find(app, &item).await?;
+            let (session, end) = resolve_item(app, &item).await?;
+            // Take the newest checkpoint up to `end`: `None` asks for no particular turn.
             let checkpoint = content::read_until(app, &session, end)
                 .await?
                 .checkpoint_of_turn(&session, None)?
@@ -92,7 +98,7 @@ pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
             view::session::print_outcome(
                 app.output(),
                 "SessionExport",
-                &format!("{} has the files of {item}", dir.display()),
+                &format!("{} now contains the files of {item}", dir.display()),
                 fields,
             )?;
         }
@@ -100,91 +106,98 @@ pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
     OK
 }
 
-async fn list(app: &App, only_session: Option<String>) -> Result<()> {
+async fn print_items(app: &App, only_session: Option<String>) -> Result<()> {
     let sessions = match &only_session {
         Some(name) => vec![session::get(app, name).await?],
         None => session::list(app, ListSessionsRequest::default()).await?.0,
     };
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     for session in &sessions {
-        all.extend(items(app, session, only_session.is_some()).await?);
+        items.extend(collect_items(app, session, only_session.is_some()).await?);
     }
-    view::list(app.output(), "SalvageList", all.iter().collect(), || {
+    view::print_list(app.output(), "SalvageList", items.iter().collect(), || {
         let mut table = Table::new(&["ITEM", "SESSION", "WHY", "FILES", "TAKEN", "LAST"]);
-        for item in &all {
+        for item in &items {
             let (files, taken) = (item.files_changed.to_string(), item.taken_at.as_deref().unwrap_or("-"));
-            table.row([&item.item, &item.name, item.why, &files, taken, &item.last].map(Into::into).into());
+            table.add_row(
+                [&item.item, &item.name, item.why, &files, taken, &item.last].map(Into::into).into(),
+            );
         }
         table
     })
 }
 
-/// Lists a session's items. Late and rewound items require reading the session's stored records, which is done only if the
-/// session's summary says that there are some, or if `always_read_records` is set.
-async fn items(app: &App, session: &Session, always_read_records: bool) -> Result<Vec<Item>> {
-    let (summary, short_id) = (session::summary(session), view::session::short_id(session));
-    // A `Mark` is the stored record of a checkpoint. Without one, the item describes the newest checkpoint, from the summary.
-    let item = |suffix: String, why, end, mark: Option<&Mark>, last| Item {
+/// Returns a session's items. A resting item is built from the session's *summary*, the latest status that its host has reported.
+/// To find late and rewound items, the session's stored records must be read. That is done only if the summary says that there
+/// are such items, or if `always_read_records` is set.
+async fn collect_items(app: &App, session: &Session, always_read_records: bool) -> Result<Vec<Item>> {
+    let (summary, short_id) = (session::latest_report(session), view::session::short_id(session));
+    // If `checkpoint_record` is `None`, the item describes the newest checkpoint, whose details are in the summary.
+    let new_item = |suffix: String, source, end, checkpoint_record: Option<&CheckpointRecord>, hint| Item {
         item: format!("{short_id}{suffix}"),
         session: session.id.clone(),
         name: session.name.clone(),
-        why,
-        files_changed: mark.map_or(summary.files_changed, |mark| mark.checkpoint.files_changed),
-        taken_at: time::rfc3339(
-            mark.map_or(summary.checkpoint_at_ms, |mark| mark.at_ms).try_into().unwrap_or(0),
+        why: source,
+        files_changed: checkpoint_record
+            .map_or(summary.files_changed, |record| record.checkpoint.files_changed),
+        taken_at: time::format_rfc3339(
+            checkpoint_record.map_or(summary.checkpoint_at_ms, |record| record.at_ms).try_into().unwrap_or(0),
         ),
-        last,
+        last: hint,
         end,
     };
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     if !session.live && summary.files_changed > 0 {
-        all.push(item(String::new(), "resting", None, None, summary.last_sentence.clone()));
+        items.push(new_item(String::new(), "resting", None, None, summary.last_sentence.clone()));
     }
     // `apart` says that the session has late or rewound items.
     if summary.apart || always_read_records {
         for mut late in content::read_late(app, session).await? {
-            let suffix = format!("@late-{}", view::event::epoch_text(&names::epoch(late.end.epoch)));
-            let last = late.messages.pop().map(|message| message.text).unwrap_or_default();
-            all.push(item(
+            let suffix = format!("@late-{}", view::event::epoch_text(&names::unpack_epoch(late.end.epoch)));
+            let last_message = late.messages.pop().map(|message| message.text).unwrap_or_default();
+            items.push(new_item(
                 suffix,
                 "late",
                 Some(late.end),
-                late.checkpoints.last().map(|(_, mark)| mark),
-                last,
+                late.checkpoints.last().map(|(_, record)| record),
+                last_message,
             ));
         }
         let with_transcript_files = false;
-        let marks = content::read(app, session, with_transcript_files).await?.checkpoints;
-        for (n, (end, mark)) in (1..).zip(marks.iter().filter(|(_, mark)| mark.why == Why::BeforeRewind)) {
-            all.push(item(
+        let checkpoints = content::read_current(app, session, with_transcript_files).await?.checkpoints;
+        for (n, (end, record)) in
+            (1..).zip(checkpoints.iter().filter(|(_, record)| record.why == CheckpointReason::BeforeRewind))
+        {
+            items.push(new_item(
                 format!("@rewind-{n}"),
                 "rewound",
                 Some(*end),
-                Some(mark),
-                format!("after turn {}", mark.turn),
+                Some(record),
+                format!("after turn {}", record.turn),
             ));
         }
     }
-    Ok(all)
+    Ok(items)
 }
 
 /// Resolves an item's name to its session and to its position in the session's stored records.
-async fn find(app: &App, item: &str) -> Result<(Session, Point)> {
-    let (name, suffix) = item.split_at(item.find('@').unwrap_or(item.len()));
-    let session = session::get(app, name).await?;
+async fn resolve_item(app: &App, item: &str) -> Result<(Session, Point)> {
+    let (session_name, suffix) = item.split_at(item.find('@').unwrap_or(item.len()));
+    let session = session::get(app, session_name).await?;
     let with_transcript_files = false;
     let end = match suffix {
-        "" => Some(content::read_fresh(app, &session, with_transcript_files).await?.end),
-        _ => items(app, &session, true)
+        // No suffix means the session's current files. If its host still has them, it is first asked for a fresh checkpoint.
+        "" => Some(content::checkpoint_and_read(app, &session, with_transcript_files).await?.end),
+        _ => collect_items(app, &session, true)
             .await?
             .into_iter()
-            .find(|known| known.item.ends_with(suffix))
-            .and_then(|known| known.end),
+            .find(|candidate| candidate.item.ends_with(suffix))
+            .and_then(|candidate| candidate.end),
     };
-    let unknown = || {
+    let not_found = || {
         Failure::new(Exit::NotFound, format!("there is no {item}"))
-            .cause("the session has nothing of that name")
-            .next(format!("stratavore salvage list {name}"))
+            .cause("the session has no item with that name")
+            .next(format!("stratavore salvage list {session_name}"))
     };
-    Ok((session, end.ok_or_else(unknown)?))
+    Ok((session, end.ok_or_else(not_found)?))
 }

@@ -1,5 +1,5 @@
-//! The `schedules` command, which lists and removes scheduled launches. This file also has the options `--at` and `--cron` of `launch`,
-//! which create a schedule.
+//! The `schedules` command, which lists and removes scheduled launches. This file also has the options `--at` and `--cron` of
+//! `launch`, which create a schedule. A launch starts *runners*, the commands that the cluster runs on its hosts.
 
 use std::process::ExitCode;
 
@@ -17,20 +17,21 @@ use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{client, complete, view};
 
+// `from` is the option `--from` of `launch`, which uploads a local directory. The group `later` holds `--at` and `--cron`.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct WhenArgs {
-    /// Launch later: 03:00, '2027-01-31 03:00', an RFC 3339 time, or 2h (from now).
+pub(crate) struct LaunchTimeArgs {
+    /// Launch at a later time, like 03:00, '2027-01-31 03:00', an RFC 3339 time, or 2h (from now).
     #[arg(long, value_name = "TIME", group = "later", conflicts_with = "from")]
     at: Option<String>,
     /// Launch repeatedly, by a cron pattern: '0 3 * * mon-fri', @daily.
     #[arg(long, value_name = "PATTERN", group = "later", conflicts_with = "from")]
     cron: Option<String>,
-    /// Time zone of --at and --cron, like Europe/Berlin; by default the project's, else this machine's.
+    /// Time zone of --at and --cron, like Europe/Berlin; the default is the project's zone, or else this machine's.
     #[arg(long, value_name = "ZONE", requires = "later")]
     time_zone: Option<String>,
 }
 
-impl WhenArgs {
+impl LaunchTimeArgs {
     pub(super) fn is_scheduled(&self) -> bool {
         self.at.is_some() || self.cron.is_some()
     }
@@ -81,19 +82,20 @@ pub(crate) async fn run(app: &App, args: SchedulesArgs) -> Result<ExitCode> {
     OK
 }
 
-/// Creates a schedule for `launch`, and prints it. `idempotency_key` is the request id that the user gave, if any.
+/// Creates a schedule that carries out the request `launch` at the time `when`, and prints the schedule. `idempotency_key` is the
+/// request id that the user gave, if any. The cluster carries out requests with the same id only once.
 pub(super) async fn create(
     app: &App,
-    when: &WhenArgs,
+    when: &LaunchTimeArgs,
     idempotency_key: Option<Uuid>,
     launch: LaunchRunnersRequest,
 ) -> Result<ExitCode> {
-    let unknown_zone = |why: &str| {
+    let unknown_zone = |cause: &str| {
         Failure::usage("the time zone is not known")
-            .cause(why)
-            .next("give one like --time-zone Europe/Berlin")
+            .cause(cause)
+            .next("specify a time zone, like --time-zone Europe/Berlin")
     };
-    let project = crate::read::project_for_launch(app, &launch.project).await?;
+    let project = crate::cluster_reads::fetch_project_for_launch(app, &launch.project).await?;
     let project_zone = project.map(|project| project.time_zone).filter(|zone| !zone.is_empty());
     let zone = match when.time_zone.as_ref().or(project_zone.as_ref()) {
         Some(name) => {
@@ -123,6 +125,7 @@ pub(super) async fn create(
     };
     let operation = format!("schedule a launch in {}", launch.project);
     let answer = Box::pin(app.client()?.mutate(&operation, idempotency_key, call)).await?;
+    // The notes are the cluster's remarks to the user about this launch.
     super::tuning::print_notes(&answer.notes);
     view::schedule::print(app.output(), answer.schedule.as_slice())?;
     OK
@@ -130,27 +133,32 @@ pub(super) async fn create(
 
 /// Parses the value of `--at`. A time of day means its next occurrence in the time zone of `now`.
 fn parse_launch_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
-    let local =
+    let local_to_timestamp =
         |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp());
     let next_time_of_day = || {
         // A time of day needs a colon, because a bare number could be an hour or a duration. `3:00` is padded to `03:00`.
         let time: Time = format!("{text:0>5}").parse().ok().filter(|_| text.contains(':'))?;
-        local(now.date().to_datetime(time))
+        local_to_timestamp(now.date().to_datetime(time))
             .filter(|at| *at > now.timestamp())
-            .or_else(|| local(now.date().tomorrow().ok()?.to_datetime(time)))
+            .or_else(|| local_to_timestamp(now.date().tomorrow().ok()?.to_datetime(time)))
     };
     let from_now =
         || now.timestamp().checked_add(humantime::parse_duration(text.trim_start_matches('+')).ok()?).ok();
-    let invalid = |why| {
+    let invalid = |cause| {
         Failure::usage(format!("--at {text} cannot be used"))
-            .cause(why)
+            .cause(cause)
             .next("write it like 03:00, '2027-01-31 03:00' or 2h")
     };
     // Try an RFC 3339 time, then a local date and time, then a time of day, then a duration.
-    match text.parse().ok().or_else(|| local(text.parse().ok()?)).or_else(next_time_of_day).or_else(from_now)
+    match text
+        .parse()
+        .ok()
+        .or_else(|| local_to_timestamp(text.parse().ok()?))
+        .or_else(next_time_of_day)
+        .or_else(from_now)
     {
         Some(at) if at >= now.timestamp() => Ok(at),
-        Some(_) => Err(invalid("that time is over")),
+        Some(_) => Err(invalid("that time is in the past")),
         None => Err(invalid("it is not a time, or is ambiguous")),
     }
 }

@@ -1,4 +1,5 @@
-//! The `screen` command, which prints the current content of a runner's terminal as text.
+//! The `screen` command, which prints the current content of a runner's terminal as text. A runner is a program that the
+//! cluster runs.
 
 use std::process::ExitCode;
 
@@ -43,13 +44,14 @@ pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
         .await?;
     match app.output() {
         Output::Json => json::print(&Object::new("Screen", to_json(screen)))?,
-        Output::Table => view::print(&text(&screen))?,
+        Output::Table => view::print(&format_rows(&screen))?,
     }
     OK
 }
 
-/// Joins the rows into text, without the blank rows at the bottom.
-fn text(screen: &GetScreenResponse) -> String {
+/// Joins the rows into text, without the blank rows at the bottom. `filter::one_line` removes control characters and trailing
+/// spaces from a row.
+fn format_rows(screen: &GetScreenResponse) -> String {
     let used_rows = screen.rows.iter().rposition(|row| !row.trim_end().is_empty()).map_or(0, |last| last + 1);
     let rows = screen.rows.iter().take(used_rows);
     rows.map(|row| filter::one_line(row) + "\n").collect()
@@ -76,9 +78,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blank_rows_below_are_cut_and_those_between_are_kept() {
+    fn trailing_blank_rows_are_removed_and_other_blank_rows_are_kept() {
         let rows = ["a", "", "b  ", "", ""].map(str::to_owned).to_vec();
-        assert_eq!(text(&GetScreenResponse { rows, ..Default::default() }), "a\n\nb\n");
+        assert_eq!(format_rows(&GetScreenResponse { rows, ..Default::default() }), "a\n\nb\n");
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! The `secrets` command. A secret is an environment variable that the cluster gives to every runner of a person or of a project.
-//! Values are read from a prompt or from stdin, never from arguments, which other users could see.
+//! The `secrets` command. A *secret* is an environment variable that belongs to a user or to a project. The cluster sets it for
+//! all of that user's or project's *runners* (the commands that the cluster runs). Values are read from a prompt or from stdin,
+//! never from command-line arguments, which other users could see.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -12,19 +13,21 @@ use stratavore_proto::v1::{ListSecretsRequest, Secret, SetSecretRequest};
 use super::OK;
 use crate::app::App;
 use crate::errors::{Failure, Result};
-use crate::session::cannot;
+use crate::session::failed_to;
 use crate::term::input::Input;
 use crate::view::json::non_empty;
 use crate::view::table::Table;
 use crate::view::time;
 use crate::{client, complete, view};
 
-/// The most bytes that are read for a value. This is more than the largest value that the cluster accepts, even in UTF-16.
+/// The maximum number of bytes that are read for a value. Every value that the cluster accepts fits, even if it is given in
+/// UTF-16.
 const READ_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SecretsArgs {
-    /// Use this project's secrets, which all its runners get; by default your own, which your runners get in all projects.
+    /// Manage this project's secrets, which all its runners get. The default is your own secrets, which your runners get in every
+    /// project.
     #[arg(long, global = true, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
     #[command(subcommand)]
@@ -33,7 +36,8 @@ pub(crate) struct SecretsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Set a secret, from a hidden prompt or from stdin: ANTHROPIC_API_KEY, CLAUDE_CODE_OAUTH_TOKEN, OPENAI_API_KEY, GIT_TOKEN, …
+    /// Set a secret, such as ANTHROPIC_API_KEY, CLAUDE_CODE_OAUTH_TOKEN, OPENAI_API_KEY or GIT_TOKEN, from a hidden prompt or
+    /// stdin.
     #[command(after_help = "Examples:\n  \
         stratavore secrets set ANTHROPIC_API_KEY\n  \
         stratavore secrets set GIT_TOKEN --project web <token.txt")]
@@ -41,7 +45,7 @@ enum Action {
     /// Show the names of the secrets.
     #[command(after_help = "Example:\n  stratavore secrets list --project web")]
     List,
-    /// Remove a secret; running runners keep it until their next start.
+    /// Remove a secret; runners that are already running keep it until they restart.
     #[command(after_help = "Example:\n  stratavore secrets remove GIT_TOKEN")]
     Remove {
         #[arg(add = complete::secrets())]
@@ -51,12 +55,12 @@ enum Action {
 
 pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     let (client, project) = (app.client()?, args.project.unwrap_or_default());
-    // The new value and the name of the secret to change. No value means that it is removed.
+    // The new value and the name of the secret to change. A value of `None` removes the secret.
     let change = match args.action {
         Some(Action::Set { name }) if name.contains('=') => {
             return Err(Failure::usage("the value of a secret cannot be given as an argument")
                 .cause("arguments show in `ps` and in your shell's history")
-                .next("stratavore secrets set NAME, and type or pipe the value"));
+                .next("run `stratavore secrets set NAME`, and type the value or pipe it in"));
         }
         Some(Action::Set { name }) => Some((Some(read_value(&name).await?), name)),
         Some(Action::Remove { name }) => Some((None, name)),
@@ -73,6 +77,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
                 })
                 .await
         };
+        // `None` lets the client generate the `request_id`, which keeps a retry from taking effect twice.
         client.mutate("change the secret", None, call).await?;
     }
     // Every action ends by listing the secrets.
@@ -80,16 +85,16 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         client::secrets(channel).list_secrets(ListSecretsRequest { project: project.clone() }).await
     };
     let secrets = client.read("list the secrets", call).await?.secrets;
-    let item = |secret: &Secret| json!({"name": secret.name, "project": non_empty(&secret.project), "set_at": time::rfc3339(secret.set_at_unix_ms)});
-    view::list(app.output(), "SecretList", secrets.iter().map(item).collect(), || {
+    let to_json = |secret: &Secret| json!({"name": secret.name, "project": non_empty(&secret.project), "set_at": time::format_rfc3339(secret.set_at_unix_ms)});
+    view::print_list(app.output(), "SecretList", secrets.iter().map(to_json).collect(), || {
         let mut table = Table::new(&["NAME", "FOR", "AGE"]);
         for secret in &secrets {
-            let holder = non_empty(&secret.project)
+            let owner = non_empty(&secret.project)
                 .map_or_else(|| "you".into(), |project| format!("project {project}"));
-            table.row(vec![
+            table.add_row(vec![
                 secret.name.as_str().into(),
-                holder.into(),
-                time::age(secret.set_at_unix_ms).into(),
+                owner.into(),
+                time::format_age(secret.set_at_unix_ms).into(),
             ]);
         }
         table
@@ -97,10 +102,12 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     OK
 }
 
-/// A guard that keeps the terminal's echo off. It holds the earlier settings and restores them when it is dropped, also after Ctrl-C.
+/// A guard that keeps the terminal's echo off. It holds the terminal's previous settings and restores them when it is dropped,
+/// even after Ctrl-C.
 struct HiddenInput(Termios);
 
 impl HiddenInput {
+    /// Turns the echo off, and prints a prompt for the secret `name`.
     fn prompt(name: &str) -> std::io::Result<Self> {
         let guard = Self(tcgetattr(std::io::stdin())?);
         let mut hidden = guard.0.clone();
@@ -119,16 +126,13 @@ impl Drop for HiddenInput {
 
 /// Reads a secret value from a hidden prompt on a terminal, or else from stdin.
 pub(super) async fn read_value(name: &str) -> Result<String> {
-    let read_failure = cannot("read the value");
-    let prompt = std::io::stdin()
-        .is_terminal()
-        .then(|| HiddenInput::prompt(name))
-        .transpose()
-        .map_err(&read_failure)?;
-    let (mut input, mut bytes) = (Input::open().map_err(&read_failure)?, Vec::new());
-    // A typed value ends with its line, and a piped one with the input.
-    while bytes.len() < READ_BYTES_MAX && !(prompt.is_some() && bytes.ends_with(b"\n")) {
-        match input.next().await.map_err(&read_failure)? {
+    let to_failure = failed_to("read the value");
+    let hidden_input =
+        std::io::stdin().is_terminal().then(|| HiddenInput::prompt(name)).transpose().map_err(&to_failure)?;
+    let (mut input, mut bytes) = (Input::open().map_err(&to_failure)?, Vec::new());
+    // A typed value ends at the first newline. A piped value ends at the end of the input.
+    while bytes.len() < READ_BYTES_MAX && !(hidden_input.is_some() && bytes.ends_with(b"\n")) {
+        match input.next().await.map_err(&to_failure)? {
             chunk if chunk.is_empty() => break,
             chunk => bytes.extend(chunk),
         }
@@ -136,11 +140,12 @@ pub(super) async fn read_value(name: &str) -> Result<String> {
     decode_value(&bytes).ok_or_else(|| {
         Failure::usage("the value cannot be used")
             .cause("it is empty, or is not valid UTF-8 or UTF-16 text")
-            .next("give it again")
+            .next("run the command again with a valid value")
     })
 }
 
-/// Decodes a value, and strips the byte order mark, surrounding white space and CRLF line ends that editors and shells add.
+/// Decodes a value from UTF-8 or UTF-16, and undoes what editors and shells add: it removes a byte order mark and surrounding
+/// white space, and converts CRLF to LF. Returns `None` if the value is empty or is not valid text.
 fn decode_value(bytes: &[u8]) -> Option<String> {
     non_empty(&stratavore_settings::file::decode(bytes).ok()?.trim().replace("\r\n", "\n"))
 }
@@ -148,10 +153,10 @@ fn decode_value(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_value_is_the_same_however_it_was_saved() {
-        let saved: [&[u8]; 5] =
+    fn decoding_ignores_the_encoding_and_surrounding_white_space() {
+        let encoded: [&[u8]; 5] =
             [b"k1", b" k1\r\n\r\n", b"\xef\xbb\xbfk1\n", b"\xff\xfek\x001\0\r\0\n\0", b"\xfe\xff\0k\x001"];
-        assert!(saved.iter().all(|bytes| super::decode_value(bytes).as_deref() == Some("k1")));
+        assert!(encoded.iter().all(|bytes| super::decode_value(bytes).as_deref() == Some("k1")));
         assert_eq!((super::decode_value(b"\n"), super::decode_value(b"k\xe4")), (None, None));
     }
 }

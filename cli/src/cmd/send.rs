@@ -1,7 +1,9 @@
-//! The `send` command, which types into a runner's terminal without attaching.
+//! The `send` command, which types into a runner's terminal without attaching to that terminal. A *runner* is one command that
+//! the cluster runs on a host.
 //!
-//! A retry must not type the text twice. Current nodes and agents prevent that by counting the bytes received under each request
-//! id, but those of Stratavore's first release do not. So before a retry, the command checks that the bytes are counted.
+//! A retry must not type the text twice. Current nodes and host agents (the daemons on the hosts) prevent that by counting the
+//! bytes that they receive under each request id. Older versions do not count. So before a retry, the command checks whether the
+//! bytes are being counted.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -23,7 +25,7 @@ pub(crate) struct SendArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "RUNNER", add = complete::runners())]
     pub(crate) runner: String,
-    /// Text to type, as it is (no newline is added); several words are joined by a blank.
+    /// Text to type. No newline is added, and several arguments are joined with spaces.
     #[arg(value_name = "TEXT", required_unless_present = "keys")]
     pub(crate) text: Vec<String>,
     /// A key to press after the text: enter, tab, esc, up, f5, ctrl-c, alt-x, …
@@ -32,7 +34,7 @@ pub(crate) struct SendArgs {
     /// Type even if another attached user is in control of the keyboard.
     #[arg(long)]
     pub(crate) steal: bool,
-    /// Idempotency key: repeating the command with the same key types nothing again.
+    /// If the command is repeated with the same request id, the input is typed only once.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
 }
@@ -41,11 +43,11 @@ pub(crate) struct SendArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum EarlierAttempts {
     /// There was no earlier attempt.
-    Nothing,
+    NotMade,
     /// A node refused the last attempt, so nothing was typed.
     Refused,
-    /// An earlier attempt may have typed the text.
-    Unknown,
+    /// An earlier attempt might have typed the text.
+    OutcomeUnknown,
 }
 
 /// Sends the text, and then the keys.
@@ -57,48 +59,49 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     let operation = format!("type into {}", args.runner);
     let request =
         SendInputRequest { runner: args.runner, data: data.into(), steal: args.steal, ..Default::default() };
-    let earlier = Cell::new(if args.request_id.is_some() {
-        EarlierAttempts::Unknown
+    // A request id that the user gave might have been used by an earlier run of this command.
+    let earlier_attempts = Cell::new(if args.request_id.is_some() {
+        EarlierAttempts::OutcomeUnknown
     } else {
-        EarlierAttempts::Nothing
+        EarlierAttempts::NotMade
     });
-    // Set if the text may have been typed already, and a retry could type it again.
-    let in_doubt = Cell::new(false);
-    // `mutate` calls the closure once for each attempt.
+    // Set if the text might have been typed already, and a retry could type it again.
+    let is_retry_unsafe = Cell::new(false);
+    // The closure is called once for each attempt.
     let sending = app.client()?.mutate(&operation, args.request_id, async |channel, request_id| {
         let mut terminal = client::terminal(channel);
         let request = SendInputRequest { request_id, ..request.clone() };
-        if earlier.get() != EarlierAttempts::Nothing {
-            // A request without data types nothing. Its reply shows whether the node and the agent count the bytes.
+        if earlier_attempts.get() != EarlierAttempts::NotMade {
+            // A request without data types nothing. Its reply shows whether the node and the host agent count the bytes.
             let probe = SendInputRequest { data: Default::default(), ..request.clone() };
             // `taken` is the number of bytes that the runner has received under this request id.
             let counts_bytes = terminal.send_input(probe).await?.into_inner().taken.is_some();
-            if !counts_bytes && earlier.get() == EarlierAttempts::Unknown {
-                in_doubt.set(true);
+            if !counts_bytes && earlier_attempts.get() == EarlierAttempts::OutcomeUnknown {
+                is_retry_unsafe.set(true);
                 return Err(Status::failed_precondition("an older version cannot confirm what was typed"));
             }
         }
-        earlier.set(EarlierAttempts::Unknown);
+        earlier_attempts.set(EarlierAttempts::OutcomeUnknown);
         let sent = terminal.send_input(request).await;
-        // `is_reply` tells a refusal by a node from a transport error.
-        if sent.as_ref().is_err_and(client::is_reply) {
-            earlier.set(EarlierAttempts::Refused);
+        // An error that a node sent is a refusal. After a transport error, the outcome stays unknown.
+        if sent.as_ref().is_err_and(client::is_from_node) {
+            earlier_attempts.set(EarlierAttempts::Refused);
         }
         sent
     });
     match sending.await {
-        Err(_) if in_doubt.get() => Err(Failure::new(Exit::Timeout, format!("cannot {operation}"))
-            .cause("it may have been typed already: a node or host on an older version cannot confirm it")
-            .next("stratavore screen RUNNER shows whether it was; if not, send it without --request-id")),
-        sent => sent.and(OK),
+        Err(_) if is_retry_unsafe.get() => Err(Failure::new(Exit::Timeout, format!("cannot {operation}"))
+            .cause("the input might have been typed already, and a node or host on an older version cannot confirm that")
+            .next("run `stratavore screen RUNNER` to check; if the input is missing, send it again without --request-id")),
+        result => result.and(OK),
     }
 }
 
 fn input_bytes(args: &SendArgs) -> Result<Vec<u8>> {
     let mut data = args.text.join(" ").into_bytes();
     for key in &args.keys {
-        let bytes = keys::bytes(key).map_err(|why| {
-            Failure::usage(format!("cannot press {key}")).cause(why).next("stratavore send --help")
+        let bytes = keys::bytes_for_key(key).map_err(|cause| {
+            Failure::usage(format!("cannot press {key}")).cause(cause).next("stratavore send --help")
         })?;
         data.extend(bytes);
     }
@@ -109,12 +112,12 @@ fn input_bytes(args: &SendArgs) -> Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn args(text: &[&str], keys: &[&str]) -> SendArgs {
-        let owned = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect();
+    fn send_args(text: &[&str], keys: &[&str]) -> SendArgs {
+        let to_strings = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect();
         SendArgs {
             runner: "r".to_owned(),
-            text: owned(text),
-            keys: owned(keys),
+            text: to_strings(text),
+            keys: to_strings(keys),
             steal: false,
             request_id: None,
         }
@@ -122,9 +125,9 @@ mod tests {
 
     #[test]
     fn text_comes_before_keys_and_nothing_is_added() {
-        assert_eq!(input_bytes(&args(&["echo", "hi"], &["enter"])).unwrap(), b"echo hi\r");
-        assert_eq!(input_bytes(&args(&["ls"], &[])).unwrap(), b"ls");
-        assert_eq!(input_bytes(&args(&[], &["ctrl-c", "up"])).unwrap(), b"\x03\x1b[A");
-        assert_eq!(input_bytes(&args(&[], &["nokey"])).unwrap_err().exit(), Exit::Usage);
+        assert_eq!(input_bytes(&send_args(&["echo", "hi"], &["enter"])).unwrap(), b"echo hi\r");
+        assert_eq!(input_bytes(&send_args(&["ls"], &[])).unwrap(), b"ls");
+        assert_eq!(input_bytes(&send_args(&[], &["ctrl-c", "up"])).unwrap(), b"\x03\x1b[A");
+        assert_eq!(input_bytes(&send_args(&[], &["nokey"])).unwrap_err().exit_status(), Exit::Usage);
     }
 }

@@ -1,12 +1,15 @@
-//! The options of `launch` that turn a runner into a session, and the code that prepares the session. A session is a coding
-//! agent's conversation together with its files (its tree), which the cluster stores so that it can continue on any host. An
-//! adapter is the code that drives one kind of agent, such as Claude Code; [`Kind::Command`] means a plain command without an
-//! agent.
+//! The options of `launch` that make the launched command a session, and the code that prepares the session.
+//!
+//! A *session* is the conversation of a coding agent, such as Claude Code, together with its files (its *tree*). The cluster
+//! keeps both in its *store*, so that the session can continue on any host. An *adapter* is the code that drives one kind of
+//! coding agent, and a [`Kind`] selects the adapter. [`Kind::Command`] means a plain command without a coding agent.
+//!
+//! Every launch belongs to a *project*: a name with a directory, a default command and other settings.
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use stratavore_adapter::{Kind, PROGRAMS, recognise};
+use stratavore_adapter::{KNOWN_PROGRAMS, Kind, recognise_kind};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{Record, names, remote};
 use stratavore_proto::v1::{self, RunnerSpec, SessionOrigin, SessionSpec};
@@ -19,7 +22,7 @@ use crate::args::value;
 use crate::errors::{Failure, Result};
 use crate::session::store::{Store, upload_settings};
 use crate::session::tree;
-use crate::{read, view};
+use crate::{cluster_reads, view};
 
 /// Where a session's files are: in the project's directory itself, in a clone on its own branch, or in an empty directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -31,14 +34,15 @@ pub(crate) enum Workspace {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SessionArgs {
-    /// The kind of coding agent; by default it is recognised from the command. `command` runs it as a plain command.
-    #[arg(long, value_parser = value::agent())]
+    /// The kind of coding agent; by default it is recognised from the command. `--agent command` runs the command as it is,
+    /// without treating it as a coding agent.
+    #[arg(long, value_parser = value::coding_agent_parser())]
     pub(crate) agent: Option<Kind>,
-    /// Chat in lines of text instead of the agent's own screen: each typed line is a message.
+    /// Chat in lines of text instead of the coding agent's own screen: each typed line is a message.
     #[arg(long)]
     pub(crate) chat: bool,
-    /// Work in the directory itself, in a clone on its own branch, or in an empty one; by default `path`, unless a session works
-    /// there.
+    /// Work in the project's directory (`path`), in a clone on its own branch (`worktree`), or in an empty directory (`scratch`);
+    /// by default `path`, or `worktree` if sessions would share the directory or run with `--isolation user`.
     #[arg(long, value_enum, ignore_case = true, conflicts_with = "from")]
     pub(crate) workspace: Option<Workspace>,
     /// Upload this directory, with its uncommitted work; the project is created if it is missing.
@@ -46,41 +50,51 @@ pub(crate) struct SessionArgs {
     pub(crate) from: Option<PathBuf>,
 }
 
-/// Adds a session to `spec` if the launch needs one, and uploads the user's agent settings and the `--from` directory. Returns
-/// the adapter. The session's `home` is the name under which the settings are stored, and is empty if there are none.
+/// Adds a session to `spec`, the description of the command to run, if the launch needs a session. Also uploads the user's
+/// settings for the coding agent, and the `--from` directory. Returns the kind of coding agent.
 pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut RunnerSpec) -> Result<Kind> {
     let (project, count, args) = (launch.project.as_str(), launch.count, &launch.session);
-    let from = args.from.as_deref().map(tree::uploadable_directory).transpose()?;
-    let has_tree = from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
-    // Whether the options ask for a session. Even if they do not, a command that is recognised as an agent gets one.
-    let is_requested = has_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
-    if !is_requested
-        && (args.agent.is_some() || (!spec.command.is_empty() && recognise(&spec.command) == Kind::Command))
+    let from = args.from.as_deref().map(tree::check_uploadable_directory).transpose()?;
+    let needs_own_tree =
+        from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
+    let is_session_requested =
+        needs_own_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
+    // Even if no option asks for a session, a command that is recognised as a coding agent becomes one, unless the user
+    // passed `--agent command`. Below, `args.agent.is_some()` tests for that, since any other `--agent` requests a session.
+    if !is_session_requested
+        && (args.agent.is_some()
+            || (!spec.command.is_empty() && recognise_kind(&spec.command) == Kind::Command))
     {
         return Ok(Kind::Command);
     }
     if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
-        // Create the project if it is missing.
-        new::ensure(app, project, from, count, args.agent).await?;
+        new::create_project_if_missing(app, project, from, count, args.agent).await?;
     }
-    // A dry run does not create the project, so assume an empty one. Without `--from`, the launch itself reports a missing
-    // project.
-    let empty_project = || from.as_ref().map(|_| v1::Project::default());
-    let Some(defaults) = read::project_for_launch(app, project).await?.or_else(empty_project) else {
+    // With `--from`, the project can be missing only in a dry run, which does not create it. Assume default settings in that
+    // case. Without `--from`, return early, and let the launch request report the missing project.
+    let default_project = || from.as_ref().map(|_| v1::Project::default());
+    let Some(project_settings) =
+        cluster_reads::fetch_project_for_launch(app, project).await?.or_else(default_project)
+    else {
         return Ok(Kind::Command);
     };
-    let kind = choose_adapter(args, &defaults, spec)?;
-    if kind == Kind::Command && !has_tree {
+    let kind = choose_adapter(args, &project_settings, spec)?;
+    if kind == Kind::Command && !needs_own_tree {
         return Ok(kind);
     }
     let uploaded_settings = match launch.dry_run {
         true => Ok(String::new()),
         false => upload_settings(app, project, kind, from.as_deref().unwrap_or_else(|| Path::new("."))).await,
     };
-    let home = match uploaded_settings {
-        Err(failure) if !is_requested && matches!(failure.reason(), "not_finalized" | "unknown_method") => {
+    // The name under which the store keeps the user's settings, or an empty string if there are none.
+    let settings_name = match uploaded_settings {
+        // These two errors mean that the cluster does not support sessions: either its nodes are too old, or they have been
+        // upgraded but `cluster finalize` has not yet enabled the new features.
+        Err(failure)
+            if !is_session_requested && matches!(failure.reason(), "not_finalized" | "unknown_method") =>
+        {
             view::print_message(
-                "this cluster's version has no sessions, so it runs as a plain command; next: stratavore cluster finalize",
+                "this cluster's version has no sessions, so the coding agent runs as a plain command; next: stratavore cluster finalize",
             );
             return Ok(Kind::Command);
         }
@@ -88,7 +102,7 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
             view::print_message("the store is full, so your settings are not sent; next: stratavore doctor");
             String::new()
         }
-        home => home?,
+        result => result?,
     };
     let origin = match from.filter(|_| !launch.dry_run) {
         Some(from) => Some(Box::pin(upload_initial_tree(app, project, from)).await?),
@@ -100,30 +114,33 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
         Some(Workspace::Worktree) => v1::Workspace::Worktree,
         Some(Workspace::Scratch) => v1::Workspace::Scratch,
     };
-    let (agent, program) = (kind.name().into(), program(spec));
+    let (agent, program) = (kind.name().into(), required_program(spec));
     spec.session = Some(SessionSpec {
         agent,
         chat: args.chat,
         workspace: workspace.into(),
         program,
-        home,
+        // Despite its name, `home` is not a directory: it refers to the settings in the store.
+        home: settings_name,
         origin,
         ..Default::default()
     });
     Ok(kind)
 }
 
-/// Chooses the adapter: the one given with `--agent`, else the project's, else the one that recognises the command. If no command
-/// was typed, it also fills in the agent's command.
+/// Chooses the adapter. If the user typed no command, this also puts the coding agent's command into `spec`.
+///
+/// `--agent` takes precedence. Without it, a typed command determines the adapter, unless the project is configured to run plain
+/// commands. If there is no typed command either, the project's `agent` setting decides, or else the project's default command.
 fn choose_adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSpec) -> Result<Kind> {
     let project_agent = Kind::parse(&project.agent);
-    let project_kind = project_agent.unwrap_or_else(|| recognise(&project.command));
+    let project_kind = project_agent.unwrap_or_else(|| recognise_kind(&project.command));
     let kind = match (args.agent, spec.command.is_empty()) {
         (Some(kind), _) => kind,
         (None, true) => project_kind,
-        (None, false) => {
-            project_agent.filter(|kind| *kind == Kind::Command).unwrap_or_else(|| recognise(&spec.command))
-        }
+        (None, false) => project_agent
+            .filter(|kind| *kind == Kind::Command)
+            .unwrap_or_else(|| recognise_kind(&spec.command)),
     };
     if kind == Kind::Command {
         let failure = Failure::usage("--chat needs an agent")
@@ -141,25 +158,32 @@ fn choose_adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSp
     Ok(kind)
 }
 
-/// Returns the agent program that a host must have installed. The result is empty if the program is not one that hosts look
-/// for, or if the launch sets its own PATH.
-pub(crate) fn program(spec: &RunnerSpec) -> String {
+/// Returns the name of the coding agent's executable, which a host must have installed to run the session. The result is empty if
+/// the executable is not among the known ones that hosts search their PATH for, or if the launch sets its own PATH.
+pub(crate) fn required_program(spec: &RunnerSpec) -> String {
     let is_known = |program: &&String| {
-        PROGRAMS.contains(&program.as_str()) && !spec.env.iter().any(|var| var.name == "PATH")
+        KNOWN_PROGRAMS.contains(&program.as_str()) && !spec.env.iter().any(|var| var.name == "PATH")
     };
     spec.command.first().filter(is_known).cloned().unwrap_or_default()
 }
 
-/// Uploads the `--from` directory once. Returns the origin from which all sessions of this launch copy their files.
+/// Uploads the `--from` directory once. Returns its location in the store, from which all sessions of this launch copy their
+/// files.
 async fn upload_initial_tree(app: &App, project: &str, from: PathBuf) -> Result<SessionOrigin> {
-    // A scope is a namespace in the store. The upload gets its own, with a journal of one checkpoint, as if it were a session.
-    let scope = format!("{}{}", names::SEED, Uuid::now_v7());
-    let turn = 0;
-    let checkpoint = tree::send(app, Trees { scope: &scope, project }, from, turn).await?;
+    // The upload is stored like a session: it gets its own scope (a namespace in the store) with a journal (a log of records).
+    // The journal holds one checkpoint, which is a snapshot of the files.
+    let scope = format!("{}{}", names::UPLOAD_PREFIX, Uuid::now_v7());
+    // A turn is one message and all that the coding agent does about it.
+    let completed_turns = 0;
+    let checkpoint =
+        tree::upload_first_checkpoint(app, Trees { scope: &scope, project }, from, completed_turns).await?;
     let mut journal = Vec::new();
     [Record::Begin(Box::default()), Record::Checkpoint(Box::new(checkpoint))]
         .iter()
         .for_each(|record| record.write(&mut journal));
-    remote::put(&Store::new(app, "send the files"), &names::journal(&scope, 0), &journal).await?;
-    Ok(SessionOrigin { scope, epoch: 0, offset: journal.len() as u64, turn: None })
+    // A session has one journal for each of its starts, numbered by `epoch`. An upload has only this journal.
+    let epoch = 0;
+    remote::put(&Store::new(app, "send the files"), &names::journal(&scope, epoch), &journal).await?;
+    // The sessions copy the whole journal: `offset` is its end. `turn: Some(n)` would stop the copy after turn `n`.
+    Ok(SessionOrigin { scope, epoch, offset: journal.len() as u64, turn: None })
 }

@@ -1,6 +1,8 @@
-//! Handles `stratavore PROJECT` without a command name. It attaches to the project's live runner if there is one. Otherwise it
-//! resumes a resting session (a stored agent conversation without a runner), or else launches a new runner. If the name is not a
-//! project but resembles a command, it reports a mistyped command.
+//! Handles `stratavore PROJECT`, the "smart" form of the command line that has no subcommand.
+//!
+//! If the project has a live runner (a command on the cluster that has not ended), this attaches the user's terminal to the
+//! runner. Otherwise it resumes a resting session (a coding agent's stored conversation that has no runner), or else launches a
+//! new runner. If the name is not a project but resembles a subcommand, it reports a mistyped subcommand.
 
 use std::process::ExitCode;
 
@@ -12,13 +14,13 @@ use super::launch::{self, LaunchArgs};
 use super::new::{self, NewArgs};
 use super::{attach, resume, runners};
 use crate::app::App;
+use crate::command_line::usage;
 use crate::errors::{Exit, Failure, Result};
-use crate::line::usage;
-use crate::term::prompt::{ask, ask_yes_no};
+use crate::term::prompt::{ask_for_line, ask_yes_no};
 use crate::{session, term, view};
 
-/// The most resting sessions that the user is offered to choose from.
-const OFFERED_MAX: usize = 9;
+/// The maximum number of resting sessions that the user can choose from.
+const SESSION_CHOICES_MAX: usize = 9;
 
 /// The arguments of `stratavore PROJECT …`: those of `launch`, and `--new`.
 #[derive(Debug, Clone, clap::Args)]
@@ -31,50 +33,52 @@ pub(crate) struct SmartArgs {
 }
 
 impl SmartArgs {
-    /// Whether no launch option was typed, so that an existing runner satisfies the command.
-    pub(crate) fn is_bare(&self, typed: &ArgMatches) -> bool {
+    /// Whether the user typed no launch option. Only in that case can an existing runner be used instead of a new one.
+    pub(crate) fn has_no_launch_options(&self, matches: &ArgMatches) -> bool {
         let definition = <Self as clap::Args>::augment_args(clap::Command::new("stratavore"));
         let mut options = definition.get_arguments().map(|argument| argument.get_id().as_str());
-        options.all(|id| id == "project" || typed.value_source(id) != Some(ValueSource::CommandLine))
+        options.all(|id| id == "project" || matches.value_source(id) != Some(ValueSource::CommandLine))
     }
 }
 
 /// Attaches, resumes or launches.
 ///
 /// # Errors
-/// Fails with a usage error for a mistyped command, and otherwise when the attach or the launch fails.
+/// Fails with a usage error for a mistyped subcommand, and otherwise when the attach or the launch fails.
 pub(crate) async fn run(app: &App, args: SmartArgs) -> Result<ExitCode> {
     let project = args.launch.project.clone();
     match Box::pin(attach_or_launch(app, args)).await {
-        Err(failure) if may_be_mistyped_command(&failure) => {
+        Err(failure) if might_be_mistyped_command(&failure) => {
             Err(usage::mistyped_command(&project).unwrap_or(failure))
         }
         other => other,
     }
 }
 
-/// Whether the failure means that the project does not exist, or that no cluster could be asked. In both cases, a name that
-/// resembles a command was probably meant as one.
-fn may_be_mistyped_command(failure: &Failure) -> bool {
+/// Whether the failure means that the project does not exist, or that no cluster is configured or reachable. In these cases, a
+/// name that resembles a subcommand was probably meant as a subcommand.
+fn might_be_mistyped_command(failure: &Failure) -> bool {
     failure.reason() == "project_not_found"
         || failure.reason() == "bad_name"
-        || matches!(failure.exit(), Exit::Unreachable)
+        || matches!(failure.exit_status(), Exit::Unreachable)
+        // A context is the saved configuration for connecting to a cluster.
         || failure.is_no_context()
 }
 
 async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
+    // A launch from a file, a dry run and a scheduled launch never reuse an existing runner or session.
     if args.launch.file.is_some() || args.launch.dry_run || args.launch.when.is_scheduled() {
         return Box::pin(launch::run(app, args.launch)).await;
     }
-    let attached = launch::attaches(app, &args.launch);
-    if attached && !args.new {
-        let mut live = match runners::live_of(app, &args.launch.project).await {
+    let should_attach = launch::will_attach(app, &args.launch);
+    if should_attach && !args.new {
+        let mut live = match runners::list_live_runners(app, &args.launch.project).await {
             // The launch below offers to create the project.
             Err(failure) if failure.reason() == "project_not_found" => Vec::new(),
             live => live?,
         };
-        // A runner whose host has rebooted stays listed as lost until the cluster has confirmed its end, but it has no terminal
-        // to attach to.
+        // Skip runners whose host has rebooted. Such a runner has no terminal to attach to, but it stays listed in the state
+        // `Lost` until the cluster has confirmed its end.
         live.retain(|r| r.state() != v1::RunnerState::Lost || r.reason != "host_rebooted");
         match live.as_slice() {
             [] => {
@@ -82,16 +86,16 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
                     return Box::pin(resume::resume(app, &id, &resume::ResumeOptions::default())).await;
                 }
             }
-            [only] => return Box::pin(attach::to(app, &only.name)).await,
+            [only] => return Box::pin(attach::attach_to_runner(app, &only.name)).await,
             several => {
-                if let Some(runner) = pick("Attach to", several, runner_line)? {
-                    return Box::pin(attach::to(app, &runner.name)).await;
+                if let Some(runner) = ask_to_choose("Attach to", several, describe_runner)? {
+                    return Box::pin(attach::attach_to_runner(app, &runner.name)).await;
                 }
             }
         }
     }
-    match launch::commit(app, &args.launch).await {
-        Ok(answer) => launch::finish(app, answer, attached).await,
+    match launch::build_and_send(app, &args.launch).await {
+        Ok(response) => launch::print_or_attach(app, response, should_attach).await,
         Err(failure) if failure.reason() == "project_not_found" => {
             let project = &args.launch.project;
             if usage::mistyped_command(project).is_some() || app.globals.no_input || !term::is_interactive() {
@@ -104,8 +108,8 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
             }
             let create = NewArgs { name: project.clone(), ..NewArgs::default() };
             new::run(app, create).await?;
-            let answer = launch::commit(app, &args.launch).await?;
-            launch::finish(app, answer, attached).await
+            let response = launch::build_and_send(app, &args.launch).await?;
+            launch::print_or_attach(app, response, should_attach).await
         }
         Err(failure) => Err(failure),
     }
@@ -115,50 +119,58 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
 async fn choose_resting_session(app: &App, project: &str) -> Result<Option<String>> {
     let request = v1::ListSessionsRequest {
         project: project.into(),
+        // Two more states count as resting here. A `storing` session is still being saved after its runner ended. A `failed`
+        // session is offered only if its conversation has at least one turn (a prompt and its answer).
         states: vec!["resting".into(), "storing".into(), "failed".into()],
         ..Default::default()
     };
-    // Errors are ignored. Nodes of the first release have no sessions, and the launch will report any other failure.
+    // An error counts as an empty list, so the caller launches a new runner. That is right for nodes that are too old to support
+    // sessions. If the error has another cause, the launch will report it.
     let (mut sessions, _) = session::list(app, request).await.unwrap_or_default();
     sessions.retain(|session| {
-        !session.live && (session.state != "failed" || session::summary(session).turns > 0)
+        !session.live && (session.state != "failed" || session::latest_report(session).turns > 0)
     });
-    sessions.truncate(OFFERED_MAX);
-    let line = |session: &v1::Session| {
+    sessions.truncate(SESSION_CHOICES_MAX);
+    let describe_session = |session: &v1::Session| {
         format!(
             "{}  {} ago  {}",
             session.name,
-            view::time::age(session.active_at_unix_ms),
+            view::time::format_age(session.active_at_unix_ms),
             view::session::status_line(session)
         )
     };
     let chosen = match sessions.as_slice() {
         [] => None,
         [only] => {
-            view::print_message(&format!("resuming {}; --new starts another", only.name));
+            view::print_message(&format!("resuming {}; use --new to start a new session instead", only.name));
             Some(only)
         }
-        several => pick("Resume", several, line)?,
+        several => ask_to_choose("Resume", several, describe_session)?,
     };
     Ok(chosen.map(|session| session.id.clone()))
 }
 
-fn runner_line(runner: &v1::Runner) -> String {
-    let (age, state) = (view::time::age(runner.created_at_unix_ms), view::runner::state_word(runner.state()));
+fn describe_runner(runner: &v1::Runner) -> String {
+    let (age, state) =
+        (view::time::format_age(runner.created_at_unix_ms), view::runner::state_word(runner.state()));
     format!("{}  {state}  {age}  {}", runner.name, view::runner::command_text(runner))
 }
 
 /// Asks the user to choose an item. Returns `None` if the user wants a new launch instead.
-fn pick<'a, T>(verb: &str, several: &'a [T], line: impl Fn(&T) -> String) -> Result<Option<&'a T>> {
-    for (number, one) in (1..).zip(several) {
-        view::print_message(&crate::filter::one_line(&format!("{number:>3}  {}", line(one))));
+fn ask_to_choose<'a, T>(
+    verb: &str,
+    items: &'a [T],
+    describe: impl Fn(&T) -> String,
+) -> Result<Option<&'a T>> {
+    for (number, item) in (1..).zip(items) {
+        view::print_message(&crate::filter::one_line(&format!("{number:>3}  {}", describe(item))));
     }
-    let answer = ask(&format!("{verb} which one? [1-{}, n = launch another] ", several.len()))?;
+    let answer = ask_for_line(&format!("{verb} which one? [1-{}, n = launch another] ", items.len()))?;
     if answer == "n" {
         return Ok(None);
     }
     let chosen = if answer.is_empty() { Some(1) } else { answer.parse::<usize>().ok() };
-    let chosen = chosen.and_then(|number| several.get(number.checked_sub(1)?));
+    let chosen = chosen.and_then(|number| items.get(number.checked_sub(1)?));
     chosen.map(Some).ok_or_else(|| {
         Failure::usage(format!("\"{answer}\" is not one of the choices"))
             .cause("a number from the list was expected")

@@ -1,5 +1,5 @@
-//! The `cluster snapshot FILE` command, which has a node make a backup of the cluster's state and writes it atomically to a local
-//! file.
+//! The `cluster snapshot FILE` command. It downloads a snapshot (a backup of the cluster's replicated state) from a node, and
+//! writes the snapshot atomically to a local file.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -12,64 +12,71 @@ use tonic::Streaming;
 use crate::app::App;
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
-use crate::view::cluster::Changed;
+use crate::view::cluster::ClusterOutcome;
 
-/// Only the owner may read the file, because it contains the cluster's signing key.
-const MODE: u32 = 0o600;
+/// Only the owner may read the file, because it contains the private key of the cluster's certificate authority.
+const FILE_MODE: u32 = 0o600;
 
+/// The name of this operation in error messages.
 const OPERATION: &str = "save a snapshot of the cluster";
 
-/// Asks for a backup and writes it.
+/// Downloads a snapshot and writes it to `file`.
 ///
 /// # Errors
-/// Fails with exit code 5 when the file exists, and when the disk or the cluster reports an error.
-pub(crate) async fn save(app: &App, file: &Path) -> Result<Changed> {
+/// Fails with exit code 5 if the file already exists. Also fails if the disk or the cluster reports an error.
+pub(crate) async fn save(app: &App, file: &Path) -> Result<ClusterOutcome> {
     if file.exists() {
         return Err(Failure::new(Exit::Conflict, format!("{} exists", file.display()))
-            .cause("a snapshot never overwrites anything")
+            .cause("this command never overwrites a file")
             .next("give the name of a new file"));
     }
+    // This is a new stream. The client would retry for longer if it were reopening a broken one.
+    let is_resumed_stream = false;
     let mut stream = app
         .client()?
-        .open(OPERATION, false, async |channel| {
+        .open_stream(OPERATION, is_resumed_stream, async |channel| {
             client::cluster(channel).save_snapshot(SaveSnapshotRequest {}).await
         })
         .await?;
-    let part = PartialFile::create(file)?;
-    let end = receive(&mut stream, &part).await?;
-    part.finish(file)?;
-    Ok(Changed::Snapshot {
+    let partial_file = PartialFile::create(file)?;
+    let summary = receive(&mut stream, &partial_file).await?;
+    partial_file.finish(file)?;
+    Ok(ClusterOutcome::Snapshot {
         file: file.display().to_string(),
-        bytes: end.bytes,
-        applied_index: end.applied_index,
-        incarnation: end.incarnation,
-        cluster_id: end.cluster_id,
+        bytes: summary.bytes,
+        applied_index: summary.applied_index,
+        // A number that rises each time the cluster is restored from a backup or recovered by force.
+        incarnation: summary.incarnation,
+        cluster_id: summary.cluster_id,
     })
 }
 
+/// Writes the stream's data to `partial_file`. Returns the final message, which has no data and describes the snapshot.
 async fn receive(
     stream: &mut Streaming<SaveSnapshotResponse>,
-    part: &PartialFile,
+    partial_file: &PartialFile,
 ) -> Result<SaveSnapshotResponse> {
-    let mut received = 0;
+    let mut received_bytes = 0;
     loop {
         let message = stream.message().await.map_err(|status| Failure::from_status(&status, OPERATION))?;
         match message {
             Some(message) if !message.data.is_empty() => {
-                part.write(&message.data)?;
-                received += message.data.len() as u64;
+                partial_file.write(&message.data)?;
+                received_bytes += message.data.len() as u64;
             }
-            Some(end) if end.bytes == received && received > 0 => return Ok(end),
+            Some(summary) if summary.bytes == received_bytes && received_bytes > 0 => return Ok(summary),
             _ => {
                 return Err(Failure::new(Exit::Generic, format!("cannot {OPERATION}"))
-                    .cause(format!("the stream ended after {received} bytes with the snapshot incomplete"))
+                    .cause(format!(
+                        "the stream ended after {received_bytes} bytes, before the snapshot was complete"
+                    ))
                     .next("try again; nothing was written"));
             }
         }
     }
 }
 
-/// The temporary file that receives the backup. It is removed on drop unless it has been renamed.
+/// The temporary file that receives the snapshot. It is removed on drop unless [`Self::finish`] has renamed it.
 struct PartialFile {
     path: PathBuf,
     file: File,
@@ -80,20 +87,21 @@ impl PartialFile {
         let mut path = target.as_os_str().to_owned();
         path.push(".part");
         let path = PathBuf::from(path);
-        // A leftover file would keep its permissions and its readers. If it cannot be removed, `create_new` reports that.
+        // Do not reuse a file from an earlier attempt: it could have wider permissions, or another process could have it open. If
+        // it cannot be removed, `create_new` fails below.
         std::fs::remove_file(&path).ok();
-        let opened = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&path);
-        let file = opened.map_err(|error| cannot_write(&path, &error))?;
+        let opened = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&path);
+        let file = opened.map_err(|error| write_failure(&path, &error))?;
         Ok(Self { path, file })
     }
 
     fn write(&self, data: &[u8]) -> Result<()> {
-        (&self.file).write_all(data).map_err(|error| cannot_write(&self.path, &error))
+        (&self.file).write_all(data).map_err(|error| write_failure(&self.path, &error))
     }
 
     fn finish(self, target: &Path) -> Result<()> {
         let finished = self.file.sync_all().and_then(|()| std::fs::rename(&self.path, target));
-        finished.map_err(|error| cannot_write(target, &error))
+        finished.map_err(|error| write_failure(target, &error))
     }
 }
 
@@ -104,7 +112,7 @@ impl Drop for PartialFile {
     }
 }
 
-fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
+fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::new(Exit::Generic, format!("cannot write {}", path.display()))
         .cause(error.to_string())
         .next("choose a directory that exists and has room")
@@ -121,23 +129,23 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join("backup");
         drop(PartialFile::create(&target).unwrap());
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "a part is left");
-        let part = PartialFile::create(&target).unwrap();
-        part.write(b"whole").unwrap();
-        part.finish(&target).unwrap();
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the partial file was not removed");
+        let partial_file = PartialFile::create(&target).unwrap();
+        partial_file.write(b"whole").unwrap();
+        partial_file.finish(&target).unwrap();
         assert_eq!(std::fs::read(&target).unwrap(), b"whole");
-        assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, MODE);
+        assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, FILE_MODE);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
         assert!(PartialFile::create(&dir.path().join("none/backup")).is_err());
     }
 
     #[test]
-    fn a_leftover_partial_file_does_not_pass_on_its_permissions() {
+    fn a_leftover_partial_file_does_not_affect_the_permissions_of_the_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let (target, leftover) = (dir.path().join("backup"), dir.path().join("backup.part"));
         std::fs::write(&leftover, "old").unwrap();
         std::fs::set_permissions(&leftover, std::fs::Permissions::from_mode(0o644)).unwrap();
         PartialFile::create(&target).unwrap().finish(&target).unwrap();
-        assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, MODE);
+        assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, FILE_MODE);
     }
 }

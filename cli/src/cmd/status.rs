@@ -1,5 +1,5 @@
-//! The `status` command, which prints an overview of the cluster. Without a quorum it shows one node's own state, and labels
-//! that as stale, since it may be behind.
+//! The `status` command, which prints an overview of the cluster. Without a quorum, it shows the state of the node that answers.
+//! That state might be out of date, so the output marks it as stale.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,25 +10,25 @@ use stratavore_proto::v1::{GetBillRequest, GetStatusResponse};
 use super::OK;
 use crate::app::App;
 use crate::client;
+use crate::cluster_reads;
 use crate::errors::{Exit, Result};
-use crate::read;
 use crate::view;
 
 /// How long to wait for an answer that a quorum confirms, before falling back to the node's own state.
 const QUORUM_READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct StatusArgs {
+pub(crate) struct StaleReadArgs {
     /// Answer from the node's own state, without asking the leader.
     #[arg(long)]
     pub(crate) stale: bool,
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct OverviewArgs {
+pub(crate) struct StatusCommandArgs {
     #[command(flatten)]
-    read: StatusArgs,
-    /// Also show slots, uptime, how far nodes lag, and today's tokens and dollars.
+    stale_read: StaleReadArgs,
+    /// Also show the hosts' used and total capacity, uptime, how far nodes lag, and today's model usage in tokens and dollars.
     #[arg(long, conflicts_with = "stale")]
     metrics: bool,
 }
@@ -37,8 +37,8 @@ pub(crate) struct OverviewArgs {
 ///
 /// # Errors
 /// Fails with exit code 7 when no node replies.
-pub(crate) async fn run(app: &App, args: OverviewArgs) -> Result<ExitCode> {
-    let status = get(app, args.read.stale).await?;
+pub(crate) async fn run(app: &App, args: StatusCommandArgs) -> Result<ExitCode> {
+    let status = fetch(app, args.stale_read.stale).await?;
     let mut metrics = None;
     if args.metrics {
         let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();
@@ -46,24 +46,25 @@ pub(crate) async fn run(app: &App, args: OverviewArgs) -> Result<ExitCode> {
         let request = GetBillRequest { by: vec!["day".into()], since_unix_ms: now, until_unix_ms: None };
         let call = async |channel| client::budgets(channel).get_bill(request.clone()).await;
         let bill = Box::pin(app.client()?.read("read the bill", call)).await?;
-        metrics = Some(view::metrics::Metrics::of(&status, &bill.lines));
+        metrics = Some(view::metrics::Metrics::compute(&status, &bill.lines));
     }
     view::cluster::print_status(app.output(), &status, metrics)?;
     OK
 }
 
-/// Returns the status as a quorum confirms it. If that times out, or if `stale` is set, returns the answering node's own state.
+/// Returns the cluster's status, confirmed by a quorum. If the confirmation times out, or if `stale` is set, returns the
+/// answering node's own state.
 ///
 /// # Errors
-/// Fails in the same cases as [`run`].
-pub(crate) async fn get(app: &App, stale: bool) -> Result<GetStatusResponse> {
+/// Fails with exit code 7 when no node replies.
+pub(crate) async fn fetch(app: &App, stale: bool) -> Result<GetStatusResponse> {
     let client = app.client()?;
     if !stale {
-        match read::status(client, stale, QUORUM_READ_TIMEOUT).await {
-            Err(failure) if failure.exit() == Exit::Timeout => {}
+        match cluster_reads::fetch_status(client, stale, QUORUM_READ_TIMEOUT).await {
+            Err(failure) if failure.exit_status() == Exit::Timeout => {}
             other => return other,
         }
     }
     let stale = true;
-    read::status(client, stale, client::READ_TIMEOUT).await
+    cluster_reads::fetch_status(client, stale, client::READ_TIMEOUT).await
 }

@@ -13,7 +13,7 @@ use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
 use crate::errors::Result;
-use crate::token::{TokenRole, TokenSpec, create, create_for_api};
+use crate::token::{HolderKind, TokenSpec, create_api_token, create_join_token};
 use crate::view;
 use crate::view::json::{self, List};
 use crate::view::token::TokenJson;
@@ -32,19 +32,20 @@ pub(crate) enum TokenCommand {
         stratavore token create --role user --as developer --project web\n  \
         stratavore token create --role api --as viewer --ttl 90d")]
     Create {
+        /// What kind of holder the token is for.
         #[arg(long, value_enum, ignore_case = true)]
-        role: TokenRole,
-        /// The role of the user or API token (default developer; admin in a cluster created by the first release).
+        role: HolderKind,
+        /// The access role that the user or API token gets (default developer; admin in a cluster created by release 0.1.0).
         #[arg(long = "as", value_name = "ROLE", ignore_case = true, value_parser = ["viewer", "developer", "operator", "admin"])]
         user_role: Option<String>,
-        /// Only in these projects.
+        /// Give the access role only in these projects.
         #[arg(long = "project", value_name = "PROJECT", value_delimiter = ',', add = crate::complete::projects())]
         projects: Vec<String>,
-        /// How long it may be used (default 300s; an API token 30d).
-        #[arg(long, value_name = "DURATION", value_parser = value::duration)]
+        /// How long the token is valid (default 300s, or 30d for an API token).
+        #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
         ttl: Option<Duration>,
         /// A label for the host that joins with this token.
-        #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::pair, action = ArgAction::Append)]
+        #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::parse_key_value, action = ArgAction::Append)]
         labels: Vec<(String, String)>,
         /// Idempotency key.
         #[arg(long, value_name = "UUID")]
@@ -70,9 +71,9 @@ pub(crate) enum TokenCommand {
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     match args.command {
-        TokenCommand::Create { role, user_role, projects, ttl, labels, request_id } => {
-            let roles = roles(user_role.map(|role| role.to_lowercase()), projects);
-            create_and_print(app, TokenSpec { role, roles, ttl, labels, request_id }).await
+        TokenCommand::Create { role: holder_kind, user_role, projects, ttl, labels, request_id } => {
+            let roles = roles_from_flags(user_role.map(|role| role.to_lowercase()), projects);
+            create_and_print(app, TokenSpec { holder_kind, roles, ttl, labels, request_id }).await
         }
         TokenCommand::List => {
             let answer = app
@@ -98,9 +99,9 @@ pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     }
 }
 
-/// Builds the rights that a token gives from `--as` and `--project`. Without projects, `role` applies in every project. With neither,
-/// the result is `None`, which leaves the choice to the cluster.
-fn roles(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
+/// Builds the access roles that a token gives, from `--as` and `--project`. Without projects, `role` applies in every project. If
+/// neither flag is given, the result is `None`, and the cluster chooses the default role.
+fn roles_from_flags(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
     if projects.is_empty() {
         return role.map(|global| Roles { global, ..Roles::default() });
     }
@@ -112,64 +113,64 @@ fn roles(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
 }
 
 async fn create_and_print(app: &App, spec: TokenSpec) -> Result<ExitCode> {
-    if spec.role == TokenRole::Api {
+    if spec.holder_kind == HolderKind::Api {
         return create_and_print_api_token(app, spec).await;
     }
-    let (role, has_default_rights) = (spec.role, spec.roles.is_none());
-    let (token, answer) = create(app, spec).await?;
+    let (holder_kind, has_default_rights) = (spec.holder_kind, spec.roles.is_none());
+    let (token, answer) = create_join_token(app, spec).await?;
     let secret = token.reveal();
-    let line = join_line(role, &secret, &answer.join_addresses);
+    let command = join_command(holder_kind, &secret, &answer.join_addresses);
     let info = answer.token.unwrap_or_default();
-    if role == TokenRole::User && has_default_rights {
+    if holder_kind == HolderKind::User && has_default_rights {
         let rights = match info.roles.as_ref().filter(|roles| roles.global != "admin") {
             Some(roles) => format!("the role {} in every project", roles.global),
-            None => "all rights, as always in this cluster".into(),
+            None => "all rights, which is the default in this cluster".into(),
         };
         view::print_message(&format!("this token gives {rights}; use --as and --project to change that"));
     }
     if app.output() == Output::Json {
-        json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&secret, &line)]))?;
+        json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&secret, &command)]))?;
         return OK;
     }
-    view::print(&format!("{}\n{line}\n", secret.as_str()))?;
-    let until = view::time::rfc3339(info.expires_at_unix_ms).unwrap_or_default();
+    view::print(&format!("{}\n{command}\n", secret.as_str()))?;
+    let expires_at = view::time::format_rfc3339(info.expires_at_unix_ms).unwrap_or_default();
     view::print_message(&format!(
-        "valid once, until {until}; shown only now. The second line joins with it."
+        "the token can be used once, until {expires_at}, and is shown only now. Run the second line on the joining machine."
     ));
     OK
 }
 
 async fn create_and_print_api_token(app: &App, spec: TokenSpec) -> Result<ExitCode> {
-    let (token, info) = create_for_api(app, spec).await?;
+    let (token, info) = create_api_token(app, spec).await?;
     if app.output() == Output::Json {
         // An API token has no command line for joining, so that field is empty.
         json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&token, "")]))?;
         return OK;
     }
     view::print(&format!("{token}\n"))?;
-    let until = view::time::rfc3339(info.expires_at_unix_ms).unwrap_or_default();
+    let expires_at = view::time::format_rfc3339(info.expires_at_unix_ms).unwrap_or_default();
     view::print_message(&format!(
-        "token {} is valid until {until}, and shown only now. Send it as `Authorization: Bearer TOKEN`.",
+        "token {} is valid until {expires_at}, and shown only now. Send it as `Authorization: Bearer TOKEN`.",
         info.id
     ));
     OK
 }
 
 /// Returns the shell command to run on the joining machine. It passes the token on stdin, so that `ps` does not show it.
-fn join_line(role: TokenRole, token: &str, addresses: &[String]) -> String {
+fn join_command(holder_kind: HolderKind, token: &str, addresses: &[String]) -> String {
     let servers = if addresses.is_empty() { "NODE:50054".to_owned() } else { addresses.join(",") };
-    let join = match role {
-        TokenRole::Node => {
+    let join = match holder_kind {
+        HolderKind::Node => {
             format!(
                 "stratavored join --data-dir /var/lib/stratavore --server {servers} --token-file - --advertise \"$(hostname -f)\""
             )
         }
-        TokenRole::Host => {
+        HolderKind::Host => {
             format!(
                 "stratavore-agent join --data-dir /var/lib/stratavore-agent --server {servers} --token-file -"
             )
         }
-        TokenRole::User | TokenRole::Api => format!("stratavore login --server {servers} --token-file -"),
+        HolderKind::User | HolderKind::Api => format!("stratavore login --server {servers} --token-file -"),
     };
     format!("echo '{token}' | {join}")
 }
@@ -179,13 +180,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_join_line_can_be_pasted() {
+    fn the_join_command_can_be_pasted() {
         let addresses = ["a:50054".to_owned(), "b:50054".to_owned()];
         assert_eq!(
-            join_line(TokenRole::User, "svt1.x", &addresses),
+            join_command(HolderKind::User, "svt1.x", &addresses),
             "echo 'svt1.x' | stratavore login --server a:50054,b:50054 --token-file -"
         );
-        assert!(join_line(TokenRole::Host, "t", &addresses).contains("stratavore-agent join --data-dir"));
-        assert!(join_line(TokenRole::Node, "t", &[]).contains("--server NODE:50054"));
+        assert!(join_command(HolderKind::Host, "t", &addresses).contains("stratavore-agent join --data-dir"));
+        assert!(join_command(HolderKind::Node, "t", &[]).contains("--server NODE:50054"));
     }
 }

@@ -1,6 +1,6 @@
-//! The launch settings that choose a coding agent's model and limit its tokens. They come from options of `launch`, and from the
-//! `.stratavore.yaml` file of a directory that is uploaded with `--from`. This module also prints the notes and warnings of a
-//! launch.
+//! The launch settings that choose a coding agent's language model and limit how many tokens it uses. They come from options of
+//! `launch`, and from the `.stratavore.yaml` file of a directory that is uploaded with `--from`. This module also prints the
+//! *notes* of a launch: messages for the user, some of which are warnings.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,7 +10,7 @@ use clap::Args;
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{self, RunnerSpec};
 use stratavore_settings::amount;
-use stratavore_settings::project::{NAME, ProjectFile};
+use stratavore_settings::project::{NAME as PROJECT_FILE_NAME, ProjectFile};
 use stratavore_settings::quotas::Quota;
 
 use crate::errors::{Failure, Result};
@@ -21,39 +21,42 @@ static PRINTED_NOTES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TuningArgs {
-    /// The model of Claude Code or Codex.
+    /// The model that Claude Code or Codex should use.
     #[arg(long, value_name = "MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     model: Option<String>,
-    /// Total tokens that each session may spend, like 500k; after that its requests fail.
+    /// Total tokens that each session is allowed to use, like 500k; after that, the session's requests to the model fail.
     #[arg(long, value_name = "TOKENS", value_parser = parse_tokens)]
     token_limit: Option<u64>,
-    /// Refused: neither Claude Code nor Codex has such an option.
+    /// Not supported: neither Claude Code nor Codex has a temperature option.
     #[arg(long, value_name = "T")]
     temperature: Option<String>,
 }
 
 fn parse_tokens(text: &str) -> std::result::Result<u64, &'static str> {
-    amount::scaled(text, 0).filter(|tokens| *tokens > 0).ok_or("write it like 500000 or 2.5M")
+    amount::parse_scaled(text, 0).filter(|tokens| *tokens > 0).ok_or("write it like 500000 or 2.5M")
 }
 
 impl TuningArgs {
-    /// Rejects the options that no agent supports.
+    /// Rejects the options that no coding agent supports.
     pub(super) fn check(&self) -> Result<()> {
         self.temperature.as_ref().map_or(Ok(()), |_| {
-            Err(Failure::usage("--temperature cannot be passed on")
+            Err(Failure::usage("--temperature is not supported")
                 .cause("neither Claude Code nor Codex has such an option")
-                .next("leave it out; another program's own options go after --"))
+                .next(
+                    "leave it out; if you run another program that has this option, put the option after --",
+                ))
         })
     }
 
     /// Whether an option was given that only a coding agent can use.
-    pub(super) fn needs_agent(&self) -> bool {
+    pub(super) fn needs_coding_agent(&self) -> bool {
         self.model.is_some() || self.token_limit.is_some()
     }
 
-    /// Applies the model and the token limit to `spec`, whose command must already be filled in.
+    /// Applies the model and the token limit to `spec`, whose command must already be filled in. `kind` says which coding agent
+    /// runs; `Kind::Command` is a plain command without one.
     pub(super) fn apply(&self, kind: Kind, spec: &mut RunnerSpec) -> Result<()> {
-        if kind == Kind::Command && self.needs_agent() {
+        if kind == Kind::Command && self.needs_coding_agent() {
             let flag = if self.model.is_some() { "--model" } else { "--token-limit" };
             return Err(Failure::usage(format!("{flag} needs an agent"))
                 .cause("a plain command has no model, and its tokens are not counted")
@@ -61,17 +64,20 @@ impl TuningArgs {
         }
         spec.token_limit = self.token_limit.unwrap_or_default();
         let Some(model) = &self.model else { return Ok(()) };
-        let refused = Failure::usage("--model cannot be passed on");
+        let failure = Failure::usage("--model cannot be passed to the coding agent");
         if kind == Kind::Acp {
-            return Err(refused
-                .cause("ACP agents have no common option for it")
+            return Err(failure
+                .cause(
+                    "programs that use the Agent Client Protocol (ACP) have no common option for the model",
+                )
                 .next("put the program's own model option after --"));
         }
+        // In the coding agent's own command line, the words after a `--` are not options.
         let mut options = spec.command.iter().take_while(|word| *word != "--");
         if options
             .any(|word| word.split('=').next() == Some("--model") || (kind == Kind::Codex && word == "-m"))
         {
-            return Err(refused
+            return Err(failure
                 .cause("the command already names a model")
                 .next("leave out --model, or remove the model from the command after --"));
         }
@@ -81,18 +87,18 @@ impl TuningArgs {
     }
 }
 
-/// Reads the `.stratavore.yaml` in the directory `tree`, and prints its warnings.
-pub(super) fn read(tree: &Path) -> Result<ProjectFile> {
-    let file = ProjectFile::read(tree).map_err(|why| {
-        Failure::usage(format!("cannot use {}", tree.join(NAME).display()))
-            .cause(why)
+/// Reads the `.stratavore.yaml` in `dir`, and prints its warnings.
+pub(super) fn read_project_file(dir: &Path) -> Result<ProjectFile> {
+    let file = ProjectFile::read(dir).map_err(|cause| {
+        Failure::usage(format!("cannot use {}", dir.join(PROJECT_FILE_NAME).display()))
+            .cause(cause)
             .next("correct that file; nothing was launched")
     })?;
     print_notes(&file.warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>());
     Ok(file)
 }
 
-pub(super) fn to_proto(file: ProjectFile) -> v1::ProjectFile {
+pub(super) fn project_file_to_proto(file: ProjectFile) -> v1::ProjectFile {
     let [max_runners, max_cpu_milli, max_memory_bytes, max_tokens_per_day] =
         Quota::ALL.map(|quota| file.quota(quota));
     let ProjectFile { description, model, max_tokens, .. } = file;
@@ -107,7 +113,8 @@ pub(super) fn to_proto(file: ProjectFile) -> v1::ProjectFile {
     }
 }
 
-/// Prints each note only once, because every entry of a `launch -f` file may produce the same note.
+/// Prints the notes that have not been printed yet. `launch -f` reads many launches from a file, and all might produce the same
+/// note.
 pub(super) fn print_notes(notes: &[String]) {
     let mut printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
     for note in notes.iter().filter(|note| printed.insert((*note).clone())) {
@@ -115,7 +122,8 @@ pub(super) fn print_notes(notes: &[String]) {
     }
 }
 
-/// Prints the warnings again after an attach, which scrolled them away before the user could read them.
+/// Prints the warnings again when the user leaves the launched program's terminal. That program's output scrolled them away
+/// before they could be read.
 pub(super) fn repeat_warnings() {
     let printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
     for warning in printed.iter().filter(|note| note.starts_with("warning:")) {

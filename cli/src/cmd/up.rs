@@ -1,6 +1,8 @@
-//! The `up` command, which starts a cluster on this machine, and creates it first if there is none. A supervisor process restarts
-//! its nodes and agents when they die. The `Record` is the file that lists these processes, and the `Layout` holds the paths of the
-//! cluster's files.
+//! The `up` command, which starts a cluster on this machine, and creates it first if there is none.
+//!
+//! The cluster's *members* are its nodes and its host agents (the daemons that run users' commands). A supervisor process
+//! restarts members when they die. The `LocalClusterRecord` is the file that lists the members and the supervisor. The `Layout`
+//! holds the paths of the cluster's files, and `Programs` holds the paths of the node and host agent executables.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,9 +19,9 @@ use crate::errors::{Exit, Failure, Result};
 use crate::local::child::LogFormat;
 use crate::local::foreground::Tails;
 use crate::local::programs::Programs;
-use crate::local::record::Record;
+use crate::local::record::LocalClusterRecord;
 use crate::local::supervisor::Supervisor;
-use crate::local::{Layout, logout, servers, start, stop};
+use crate::local::{Layout, logout_check, servers, start, stop};
 use crate::view;
 use crate::view::json::{self, Object};
 
@@ -31,73 +33,80 @@ const THREADS_MIN: usize = 32;
 /// # Errors
 /// Fails when the number of nodes is invalid, a port is taken, a program is missing, or a process dies while starting.
 pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
-    let layout = Layout::of_user()?;
-    // This call only validates the requested numbers of nodes and agents.
-    start::counts(&args, Record::load(&layout)?.as_ref())?;
-    threads::check_room::<Exit>(THREADS_MIN)?;
-    layout.create()?;
+    let layout = Layout::for_current_user()?;
+    // Refuse invalid numbers of nodes and agents before anything is created. The numbers themselves are not needed yet.
+    start::resolve_member_counts(&args, LocalClusterRecord::load(&layout)?.as_ref())?;
+    threads::check_can_spawn::<Exit>(THREADS_MIN)?;
+    layout.create_dirs()?;
+    // Only one `up` or `down` can run at a time.
     let lock = layout.lock()?;
     let programs = Programs::find()?;
-    // The servers are Postgres and RabbitMQ, if this or an earlier `up` asked for them.
-    servers::start(&layout, &args, Record::load(&layout)?.as_ref()).await?;
-    let record = start::prepare(&app.globals, &layout, &programs, &args).await?;
+    // The cluster can export its events to Postgres and RabbitMQ. Start them if this or an earlier `up` asked for them.
+    servers::start(&layout, &args, LocalClusterRecord::load(&layout)?.as_ref()).await?;
+    let record = start::create_if_missing(&app.globals, &layout, &programs, &args).await?;
     // The code below must talk to the local cluster, even if the user has selected another one.
-    let local = App::new(app.globals.with_context(LOCAL));
+    let local_app = App::new(app.globals.with_context(LOCAL));
     if args.foreground {
-        // `foreground` handles Ctrl-C and SIGTERM itself.
-        crate::signals::leave_to_command();
-        return foreground(&local, &layout, &programs, record).await;
+        // `run_in_foreground` handles Ctrl-C and SIGTERM itself.
+        crate::signals::disable_default_handling();
+        return run_in_foreground(&local_app, &layout, &programs, record).await;
     }
     start::ensure_supervisor(&layout, &record).await?;
-    start::until_ready(&local, &layout, &programs).await?;
+    start::wait_until_ready(&local_app, &layout, &programs).await?;
     drop(lock);
-    let record = Record::load(&layout)?.unwrap_or(record);
+    let record = LocalClusterRecord::load(&layout)?.unwrap_or(record);
     start::print_ready(&record);
     // Warn if systemd will kill the cluster when the user logs out.
-    if let Some(Check { detail, next: Some(next), .. }) = logout::check(&record) {
-        view::print_message(&format!("warning: {detail}; to prevent that: {next}"));
+    if let Some(Check { detail, next: Some(advice), .. }) = logout_check::logout_warning(&record) {
+        view::print_message(&format!("warning: {detail}; to prevent that: {advice}"));
     }
     match app.output() {
         Output::Json => json::print(&Object::new("LocalCluster", &record))?,
-        Output::Table => {
-            view::print_message("next: stratavore new NAME, then stratavore NAME; stop with stratavore down")
-        }
+        Output::Table => view::print_message(
+            "next: run `stratavore new NAME`, then `stratavore NAME`; to stop, run `stratavore down`",
+        ),
     }
     OK
 }
 
-/// Supervises in this terminal until Ctrl-C, then stops everything.
-async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Record) -> Result<ExitCode> {
-    if record.live_supervisor().is_some() || record.members().any(|member| member.alive().is_some()) {
+/// Runs the supervisor in this process and prints the members' logs until Ctrl-C. It then stops the cluster.
+async fn run_in_foreground(
+    app: &App,
+    layout: &Layout,
+    programs: &Programs,
+    record: LocalClusterRecord,
+) -> Result<ExitCode> {
+    if record.live_supervisor().is_some() || record.members().any(|member| member.running_process().is_some())
+    {
         return Err(Failure::new(Exit::Conflict, "the local cluster is already running")
-            .cause("its logs go to files")
-            .next(format!("read them in {}", layout.logs().display())));
+            .cause("--foreground cannot show the logs of a cluster that is already running")
+            .next(format!("read the log files in {}", layout.log_dir().display())));
     }
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut log_tails = Tails::new(&record);
     let mut supervisor = Supervisor::new(layout.clone(), LogFormat::Human)?;
     let announce_ready = async {
-        // Give the supervisor time to write the record, which `until_ready` reads.
+        // Give the supervisor time to write the record, which `wait_until_ready` reads.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        start::until_ready(app, layout, programs).await?;
+        start::wait_until_ready(app, layout, programs).await?;
         start::print_ready(&record);
         view::print_message("Ctrl-C stops everything");
         std::future::pending::<Result<()>>().await
     };
-    let ended = tokio::select! {
-        ended = supervisor.supervise() => ended.map(|_| ()),
-        ended = announce_ready => ended,
-        () = log_tails.run() => Ok(()),
+    let run_result = tokio::select! {
+        run_result = supervisor.supervise() => run_result.map(|_| ()),
+        run_result = announce_ready => run_result,
+        () = log_tails.follow() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
     view::print_message("stopping");
-    let mut record = Record::load(layout)?.unwrap_or(record);
-    let stopped = tokio::select! {
-        stopped = stop::stop_all(&app.globals, layout, &mut record, std::process::id()) => stopped,
-        () = log_tails.run() => Ok(()),
+    let mut record = LocalClusterRecord::load(layout)?.unwrap_or(record);
+    let stop_result = tokio::select! {
+        stop_result = stop::stop_all(&app.globals, layout, &mut record, std::process::id()) => stop_result,
+        () = log_tails.follow() => Ok(()),
     };
-    log_tails.show();
-    ended.and(stopped)?;
+    log_tails.print_new_lines();
+    run_result.and(stop_result)?;
     OK
 }

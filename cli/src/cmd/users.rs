@@ -1,4 +1,5 @@
-//! The `users` command, which manages people, their roles, and the browsers that they have admitted to the web page.
+//! The `users` command, which manages users, their roles and their devices. A device is a browser in which a user has signed in
+//! to the cluster's web page. A runner is a command that the cluster runs, and a session is one conversation with a coding agent.
 
 use std::process::ExitCode;
 
@@ -21,10 +22,10 @@ pub(crate) struct UsersArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum UsersCommand {
-    /// Show everybody with their roles.
+    /// Show all users and their roles.
     #[command(after_help = "Example:\n  stratavore users list")]
     List,
-    /// Give somebody a role, replacing all their roles.
+    /// Give a user a role. Unless --keep is given, it replaces all their other roles.
     #[command(after_help = "Examples:\n  \
         stratavore users set NAME --as operator\n  \
         stratavore users set NAME --as viewer --project web --keep")]
@@ -34,17 +35,17 @@ enum UsersCommand {
         /// The role; each one includes the rights of those before it.
         #[arg(long = "as", ignore_case = true, value_parser = ["none", "viewer", "developer", "operator", "admin"])]
         role: String,
-        /// Only in these projects.
+        /// Give the role only in these projects.
         #[arg(long = "project", value_name = "PROJECT", value_delimiter = ',', add = complete::projects())]
         projects: Vec<String>,
-        /// Leave their other roles as they are.
+        /// Leave the user's other roles as they are.
         #[arg(long)]
         keep: bool,
-        /// Idempotency key.
+        /// Idempotency key: repeating the command with the same key has no further effect.
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
-    /// Show the browsers that `ui --phone` has admitted: yours, or as an admin everybody's.
+    /// Show your browsers that have signed in through `stratavore ui --phone`. An admin sees those of all users.
     #[command(
         after_help = "Examples:\n  stratavore users devices\n  stratavore users devices --remove 3f2a9c1b7e"
     )]
@@ -58,10 +59,10 @@ enum UsersCommand {
     Remove {
         #[arg(add = complete::users())]
         user: String,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(short = 'y', long)]
         yes: bool,
-        /// Idempotency key.
+        /// Idempotency key: repeating the command with the same key has no further effect.
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
@@ -80,8 +81,9 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
         UsersCommand::Set { user, role, projects, keep, request_id } => {
             let operation = format!("set the roles of {user}");
             let request = SetRolesRequest {
+                // `mutate` passes the actual id to `call` below.
                 request_id: String::new(),
-                user: user_name(&user),
+                user: normalise_user_name(&user),
                 role: role.to_lowercase(),
                 projects,
                 keeps_others: keep,
@@ -111,7 +113,7 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
             confirm_or_abort(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;
             let call = async |channel, request_id| {
                 client::users(channel)
-                    .remove_user(RemoveUserRequest { request_id, user: user_name(&user) })
+                    .remove_user(RemoveUserRequest { request_id, user: normalise_user_name(&user) })
                     .await
             };
             app.client()?.mutate(&format!("remove {user}"), request_id, call).await?;
@@ -123,7 +125,8 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
     OK
 }
 
-/// Normalises a typed user name. It accepts `user/NAME`, because the audit log and `runners --verbose` print that form.
-fn user_name(typed: &str) -> String {
-    typed.strip_prefix("user/").unwrap_or(typed).to_lowercase()
+/// Normalises a user name from the command line. It accepts `user/NAME`, because the audit log and `stratavore runners --verbose`
+/// print that form.
+fn normalise_user_name(name: &str) -> String {
+    name.strip_prefix("user/").unwrap_or(name).to_lowercase()
 }

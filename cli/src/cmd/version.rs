@@ -1,4 +1,5 @@
-//! The `version` command, which prints this program's version, and also a node's if one answers quickly.
+//! The `version` command prints this program's version. If a node (one of the cluster's servers) answers quickly, it also prints
+//! that node's version and the cluster's id.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,15 +33,15 @@ struct VersionJson {
 /// # Errors
 /// Fails when stdout is closed; an unreachable node is not an error.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
-    let client = env!("CARGO_PKG_VERSION");
-    let node = node_version(app).await.ok();
+    let client_version = env!("CARGO_PKG_VERSION");
+    let node_answer = fetch_version_and_cluster_id(app).await.ok();
     if app.output() == Output::Json {
-        let (node, cluster) = node.unzip();
-        json::print(&Object::new("Version", VersionJson { client, node, cluster }))?;
+        let (node, cluster) = node_answer.unzip();
+        json::print(&Object::new("Version", VersionJson { client: client_version, node, cluster }))?;
         return OK;
     }
-    let mut text = format!("stratavore {client}\n");
-    if let Some((version, cluster)) = node {
+    let mut text = format!("stratavore {client_version}\n");
+    if let Some((version, cluster)) = node_answer {
         text.push_str(&format!("node       {version} (cluster {cluster})\n"));
     }
     view::print(&text)?;
@@ -48,8 +49,9 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
 }
 
 /// Returns a node's version and the cluster's id.
-async fn node_version(app: &App) -> Result<(String, String)> {
-    // A stale read is answered from the node's own state, so it works without a quorum.
+async fn fetch_version_and_cluster_id(app: &App) -> Result<(String, String)> {
+    // With `stale: true` the node answers from its own copy of the state, so the call works even if most nodes are down.
+    // `local: true` would return only the node's own details, without the cluster's id.
     let request = app.client()?.read_within(NODE_TIMEOUT, "ask for the version", async |channel| {
         client::cluster(channel)
             .get_status(GetStatusRequest { read: Some(ReadOptions { stale: true }), local: false })

@@ -1,11 +1,12 @@
-//! The `wait` command, which waits until a runner ends or reaches a given state.
+//! `stratavore wait`, which waits until a runner ends or reaches a given state. A *runner* is a command that the cluster runs on
+//! one of its hosts.
 
 use std::process::ExitCode;
 
 use clap::Args;
 use stratavore_proto::v1::{Runner, RunnerFilter};
 
-use super::watch::Changes;
+use super::watch::RunnerChanges;
 use super::{OK, describe};
 use crate::app::App;
 use crate::args::State;
@@ -18,15 +19,15 @@ pub(crate) struct WaitArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "RUNNER", add = complete::runners())]
     pub(crate) runner: String,
-    /// Wait for this state; by default for the end.
+    /// Wait for this state. By default, wait until the runner ends.
     #[arg(long = "for", value_name = "STATE", value_enum, ignore_case = true)]
     pub(crate) state: Option<State>,
-    /// Exit as the runner's command did (128 + signal when one ended it).
+    /// Exit with the runner's exit code, or with 128 + N if signal N killed it.
     #[arg(long)]
     pub(crate) propagate_exit: bool,
 }
 
-/// Whether a runner has reached the state that the command waits for.
+/// Whether a runner has reached the state that is waited for.
 #[derive(Debug, PartialEq, Eq)]
 enum WaitOutcome {
     Reached,
@@ -42,7 +43,7 @@ enum WaitOutcome {
 pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
     let wanted = args.state;
     let max_wait = app.globals.timeout;
-    let mut runner = describe::get(app, &args.runner).await?.runner.unwrap_or_default();
+    let mut runner = describe::fetch_runner(app, &args.runner).await?.runner.unwrap_or_default();
     match max_wait {
         None => watch_until(app, &mut runner, wanted).await?,
         Some(max_wait) => match tokio::time::timeout(max_wait, watch_until(app, &mut runner, wanted)).await {
@@ -58,15 +59,17 @@ pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
     if args.propagate_exit { Ok(propagated_exit_code(&runner)) } else { OK }
 }
 
-/// Keeps `runner` up to date until it reaches the state `wanted` or ends. With `None`, only its end is waited for.
+/// Keeps `runner` up to date until it reaches the state `wanted` or ends. If `wanted` is `None`, this waits until the runner
+/// ends.
 async fn watch_until(app: &App, runner: &mut Runner, wanted: Option<State>) -> Result<()> {
     let filter = RunnerFilter { runners: vec![runner.id.clone()], include_ended: true, ..Default::default() };
-    let mut changes = Changes::new(app, filter);
+    let mut changes = RunnerChanges::new(app, filter);
     while wait_outcome(runner, wanted) == WaitOutcome::NotYet {
         let change = changes.next().await?;
         if change.removed.contains(&runner.id) {
+            // `Failure::next` suggests a command for the user to run next.
             return Err(Failure::new(Exit::NotFound, format!("cannot wait for {}", runner.name))
-                .cause("its record was removed meanwhile")
+                .cause("the runner was deleted from the cluster during the wait")
                 .next("stratavore events --no-follow"));
         }
         if let Some(changed) = change.runners.into_iter().find(|changed| changed.id == runner.id) {
@@ -86,7 +89,8 @@ fn wait_outcome(runner: &Runner, wanted: Option<State>) -> WaitOutcome {
     }
 }
 
-/// Returns the command's exit code, or 128 plus the signal that ended it. For a runner that never started it returns 1.
+/// Returns the runner's exit code, or 128 plus the number of the signal that killed it. Returns 1 if there is neither, for
+/// example because the runner never started.
 fn propagated_exit_code(runner: &Runner) -> ExitCode {
     let code = match runner.exit.as_ref().map(|exit| (exit.code, exit.signal)) {
         Some((_, Some(signal))) => 128 + signal,
@@ -98,22 +102,24 @@ fn propagated_exit_code(runner: &Runner) -> ExitCode {
 
 fn timeout_failure(runner: &Runner, wanted: Option<State>, max_wait: std::time::Duration) -> Failure {
     let name = &runner.name;
-    let what = wanted.map_or_else(
+    let unmet_condition = wanted.map_or_else(
         || "has not ended".to_owned(),
         |state| format!("is not {}", view::runner::state_word(state.to_proto())),
     );
     let state = view::runner::state_word(runner.state());
-    let why = if runner.reason.is_empty() { String::new() } else { format!(" ({})", runner.reason) };
-    Failure::new(Exit::Timeout, format!("timed out: {name} {what}"))
-        .cause(format!("it is still {state}{why} after {}", humantime::format_duration(max_wait)))
+    let reason_suffix =
+        if runner.reason.is_empty() { String::new() } else { format!(" ({})", runner.reason) };
+    Failure::new(Exit::Timeout, format!("timed out: {name} {unmet_condition}"))
+        .cause(format!("it is still {state}{reason_suffix} after {}", humantime::format_duration(max_wait)))
         .next(format!("stratavore explain {name}"))
 }
 
 fn unreachable_state_failure(runner: &Runner, wanted: Option<State>) -> Failure {
     let wanted = wanted.map_or("", |state| view::runner::state_word(state.to_proto()));
-    let how = runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_detail);
+    let detail =
+        runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_text_with_detail);
     Failure::new(Exit::Conflict, format!("{} can no longer become {wanted}", runner.name))
-        .cause(format!("it is {}: {how}", view::runner::state_word(runner.state())))
+        .cause(format!("it is {}: {detail}", view::runner::state_word(runner.state())))
         .next(format!("stratavore logs {}", runner.name))
 }
 
@@ -134,6 +140,7 @@ mod tests {
         assert_eq!(wait_outcome(&runner(RunnerState::Running), Some(State::Running)), WaitOutcome::Reached);
         assert_eq!(wait_outcome(&runner(RunnerState::Terminated), Some(State::Running)), WaitOutcome::Never);
         assert_eq!(wait_outcome(&runner(RunnerState::Pending), Some(State::Running)), WaitOutcome::NotYet);
+        // A lost runner has not ended: its host is silent, so it might still be running.
         assert_eq!(wait_outcome(&runner(RunnerState::Lost), None), WaitOutcome::NotYet);
     }
 

@@ -1,5 +1,6 @@
-//! The `watch` command, which shows runners as they change. It uses a stream from the node instead of polling. Other commands
-//! that wait for runners use the same stream through [`Changes`].
+//! The `watch` command, which shows runners (the commands that the cluster runs) as they change. Instead of polling, it reads a
+//! stream from a node of the cluster. The stream begins with an initial list of runners, and continues with their changes. Other
+//! commands that wait for runners read such a stream too, through [`RunnerChanges`].
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -33,13 +34,13 @@ const FRAME_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WatchArgs {
-    /// Only this project's runners.
+    /// Show only this project's runners.
     #[arg(value_name = "PROJECT", add = complete::projects())]
     pub(crate) only: Option<String>,
-    /// Only this project's runners.
+    /// The same as the PROJECT argument.
     #[arg(long, conflicts_with = "only", add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Start with the live runners only, as on a terminal; by default a pipe also gets the ended ones.
+    /// Leave out the runners that have already ended; this is the default for a table on a terminal.
     #[arg(long)]
     pub(crate) live: bool,
 }
@@ -51,14 +52,14 @@ pub(crate) struct WatchArgs {
 pub(crate) async fn run(app: &App, args: WatchArgs) -> Result<ExitCode> {
     let project = args.project.or(args.only).unwrap_or_default();
     let filter = RunnerFilter { project, ..Default::default() };
-    let mut changes = Changes::new(app, RunnerFilter { include_ended: true, ..filter });
-    let is_table = app.output() == Output::Table && std::io::stdout().is_terminal();
-    if is_table || args.live {
-        // Leave all runners that have already ended out of the initial list.
+    let mut changes = RunnerChanges::new(app, RunnerFilter { include_ended: true, ..filter });
+    let redraws_table = app.output() == Output::Table && std::io::stdout().is_terminal();
+    if redraws_table || args.live {
+        // Omit from the initial list every runner that has already ended.
         changes.ended_after_unix_ms = u64::MAX;
     }
-    if is_table {
-        return redraw(&mut changes).await;
+    if redraws_table {
+        return keep_table_updated(&mut changes).await;
     }
     loop {
         let change = changes.next().await?;
@@ -66,30 +67,33 @@ pub(crate) async fn run(app: &App, args: WatchArgs) -> Result<ExitCode> {
             Output::Json => {
                 change.runners.iter().try_for_each(|runner| json::print_line(&RunnerJson::from(runner)))?
             }
-            Output::Table => view::print(&change.runners.iter().map(line).collect::<String>())?,
+            Output::Table => view::print(&change.runners.iter().map(format_line).collect::<String>())?,
         }
     }
 }
 
-fn line(runner: &Runner) -> String {
+fn format_line(runner: &Runner) -> String {
     let state = view::runner::state_word(runner.state());
-    let why = runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_text);
-    let text = format!("{}  {}  {}  {state}  {}  {why}", runner.id, runner.name, runner.project, runner.host);
+    let reason = runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_text);
+    let text =
+        format!("{}  {}  {}  {state}  {}  {reason}", runner.id, runner.name, runner.project, runner.host);
     crate::filter::one_line(&text) + "\n"
 }
 
 /// Draws the table of runners, and keeps redrawing it in place. A runner that ends stays in the table until the cluster removes
 /// its record.
-async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
+async fn keep_table_updated(changes: &mut RunnerChanges<'_>) -> Result<ExitCode> {
     let mut visible = VisibleRunners::default();
     let mut lines_drawn = 0;
-    // Wrap the changes in a `Stream`, so that the timeout below does not cancel a call that is still being opened.
+    // The timeout below would cancel `changes.next()`, and with it any attempt to open the node's stream. `unfold` keeps the
+    // unfinished future, so that the attempt continues after a timeout.
     let mut changes =
         Box::pin(futures::stream::unfold(
             changes,
             |changes| async move { Some((changes.next().await, changes)) },
         ));
-    // The next frame is drawn at `due`. A change brings that forward, but not before `earliest`.
+    // The next frame is drawn at `due`. When a change arrives, `due` is moved to `earliest`, the earliest time that
+    // `FRAME_INTERVAL_MIN` allows.
     let (mut earliest, mut due) = (Instant::now(), Instant::now());
     loop {
         if let Ok(Some(change)) = tokio::time::timeout_at(due, changes.next()).await {
@@ -106,7 +110,7 @@ async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
         earliest = Instant::now() + FRAME_INTERVAL_MIN;
         let rows = visible.rows();
         let verbose = false;
-        let mut text = view::runner::table(&rows, verbose).render(view::table::stdout_columns());
+        let mut text = view::runner::table(&rows, verbose).render(view::table::stdout_width());
         if rows.len() < visible.runners.len() {
             writeln!(text, "… {} more", visible.runners.len() - rows.len()).ok();
         }
@@ -125,11 +129,12 @@ async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
         // Erase what is left of the previous frame, and turn line wrapping on again.
         frame.push_str("\x1b[J\x1b[?7h");
         lines_drawn = text.lines().count();
-        // `view::print` is not used, because with NO_COLOR it would also strip the cursor movements.
-        raw::Sink::stdout()?.write(frame.as_bytes())?;
+        // `view::print` is not used, because with NO_COLOR set it strips all escape sequences, including the cursor movements.
+        raw::UnbufferedOutput::stdout()?.write(frame.as_bytes())?;
     }
 }
 
+/// The runners that belong in the table, by id.
 #[derive(Debug, Default)]
 struct VisibleRunners {
     runners: BTreeMap<String, Runner>,
@@ -151,13 +156,15 @@ impl VisibleRunners {
         self.has_initial_list |= change.snapshot_end;
     }
 
-    /// Returns as many runners as fit the terminal, the newest last. Ended runners are dropped first.
+    /// Returns as many runners as fit in the terminal, the newest last. If not all fit, ended runners are left out first, and
+    /// then the oldest.
     fn rows(&self) -> Vec<Runner> {
         let mut rows: Vec<&Runner> = self.runners.values().collect();
-        let fit = raw::window_size().map_or(usize::MAX, |size| (size.rows as usize).saturating_sub(2));
-        if rows.len() > fit {
+        // Two lines of the terminal are needed for the table's header and for the cursor.
+        let rows_max = raw::window_size().map_or(usize::MAX, |size| (size.rows as usize).saturating_sub(2));
+        if rows.len() > rows_max {
             // One line is needed to say how many runners are not shown.
-            let kept = fit.saturating_sub(1).max(1);
+            let kept = rows_max.saturating_sub(1).max(1);
             rows.select_nth_unstable_by_key(kept - 1, |runner| {
                 (
                     view::runner::is_ended(runner),
@@ -166,32 +173,34 @@ impl VisibleRunners {
             });
             rows.truncate(kept);
         }
+        // Comparing the lengths of the names first puts `job-9` before `job-10`.
         rows.sort_by_key(|runner| (runner.created_at_unix_ms, runner.name.len(), &runner.name));
         rows.into_iter().cloned().collect()
     }
 }
 
-/// A stream of changes to the runners that match a filter. A lost stream is reopened and starts with the runners' current state,
-/// so no final state is missed.
+/// A stream of changes to the runners that match a filter. If the connection breaks, the stream is reopened and begins with a new
+/// initial list. The caller therefore learns of every runner's end, even if it happened during the interruption.
 #[derive(Debug)]
-pub(crate) struct Changes<'a> {
+pub(crate) struct RunnerChanges<'a> {
     app: &'a App,
     filter: RunnerFilter,
     stream: Option<Streaming<WatchRunnersResponse>>,
-    /// Whether a stream was open before. Reopening is retried for longer than the first opening.
+    /// Whether a stream has been open before. If so, failed attempts to open it are retried for longer.
     was_opened: bool,
-    /// The initial list of a stream omits the runners that had ended by this time. A time in the future means now.
+    /// The initial list omits the runners that had ended by this time. A time in the future means "now": the node replaces it
+    /// with its current time. The node sends back the time that it used, and a reopened stream asks for that same time.
     ended_after_unix_ms: u64,
 }
 
-impl<'a> Changes<'a> {
+impl<'a> RunnerChanges<'a> {
     /// The stream is opened by the first call of [`Self::next`].
     pub(crate) fn new(app: &'a App, filter: RunnerFilter) -> Self {
         Self { app, filter, stream: None, was_opened: false, ended_after_unix_ms: 0 }
     }
 
-    /// Returns the next change. It is cancel-safe, except that cancelling it while the stream is being opened discards that
-    /// attempt.
+    /// Returns the next change. This method is cancel-safe, except that cancelling it while the stream is being opened discards
+    /// that attempt to open it.
     ///
     /// # Errors
     /// Fails when the cluster refuses the request, or when no node replies any more.
@@ -204,7 +213,7 @@ impl<'a> Changes<'a> {
                     let opened = self
                         .app
                         .client()?
-                        .open("watch the runners", self.was_opened, async |channel| {
+                        .open_stream("watch the runners", self.was_opened, async |channel| {
                             let request =
                                 WatchRunnersRequest { filter: Some(filter.clone()), ended_after_unix_ms };
                             client::runners(channel).watch_runners(request).await
@@ -258,7 +267,7 @@ mod tests {
             runners: vec![runner("live", RunnerState::Failed)],
             ..Default::default()
         });
-        assert_eq!(visible.rows().iter().map(|r| r.id.as_str()).collect::<Vec<_>>(), ["live"]);
+        assert_eq!(visible.rows().iter().map(|row| row.id.as_str()).collect::<Vec<_>>(), ["live"]);
         visible.apply(WatchRunnersResponse { removed: vec!["live".to_owned()], ..Default::default() });
         assert!(visible.rows().is_empty());
     }

@@ -1,5 +1,6 @@
-//! Starts the nodes and agents (the members) of the local cluster that `stratavore up` runs on this machine. Each gets its own
-//! process group, so that Ctrl-C in a terminal does not reach it.
+//! Starts the *members* of the local cluster that `stratavore up` runs on this machine. A member is a Raft node or a host agent
+//! (the daemon that runs the users' commands). Each member gets its own process group, so that Ctrl-C in a terminal does not
+//! reach it.
 
 use std::io;
 use std::process::Stdio;
@@ -21,14 +22,14 @@ pub(crate) enum LogFormat {
     Human,
 }
 
-/// Builds the command that runs a member. A member with ports is a node, and any other is an agent.
+/// Builds the command that runs a member. A member with ports is a node, and a member without ports is a host agent.
 pub(crate) fn member_command(programs: &Programs, member: &Member) -> Command {
-    let program = if member.ports.is_some() { &programs.node } else { &programs.agent };
+    let program = if member.ports.is_some() { &programs.node } else { &programs.host_agent };
     let mut command = Command::new(program);
     command.arg("run").arg("--data-dir").arg(&member.data_dir);
     if let Some(ports) = member.ports {
-        // The chosen ports take precedence over any configuration file of this user.
-        command.args(ports.flags());
+        // The ports are passed as flags, so that they override the ports in the user's configuration files.
+        command.args(ports.to_flags());
     }
     command
 }
@@ -36,7 +37,7 @@ pub(crate) fn member_command(programs: &Programs, member: &Member) -> Command {
 /// Starts a member, with its output appended to its log file.
 ///
 /// # Errors
-/// Fails when the program or its log cannot be used.
+/// Fails when the log file cannot be opened or the process cannot be spawned.
 pub(crate) fn start(
     layout: &Layout,
     programs: &Programs,
@@ -48,8 +49,8 @@ pub(crate) fn start(
         command.args(["--log-format", "human"]);
     }
     if member.ports.is_some() {
-        // Point the node at the local Postgres and RabbitMQ, if any. `up` has already checked the file that describes these
-        // servers, so an error in reading it here does not stop the node.
+        // Point the node at the local Postgres and RabbitMQ, if any. An error in loading their description is ignored here: `up`
+        // has already loaded the same file, and would have failed then.
         command.envs(Servers::load(layout).unwrap_or_default().environment());
     }
     let log = open_log(&member.log)?;

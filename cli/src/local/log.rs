@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
-/// A log longer than this is rotated at the next start; one old log is kept beside it.
+/// A log longer than this is rotated when its process next starts. One old log is kept beside the new one.
 const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Opens a log for appending, and rotates it first if it is too long.
@@ -18,17 +18,17 @@ pub(crate) fn open_log(path: &Path) -> io::Result<std::fs::File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// Summarises a log for an error message. Returns its last `error:` line with the `cause:` and `next:` lines that follow, or else
-/// its last line.
-pub(crate) fn log_tail(path: &Path) -> String {
+/// Summarizes a log for an error message. Returns its last `error:` line, with the `cause:` and `next:` (what to do next) lines
+/// that follow it. If the log has no `error:` line, returns its last line.
+pub(crate) fn summarize_log(path: &Path) -> String {
     let text =
         std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-    let Some(error_at) = lines.iter().rposition(|line| line.starts_with("error: ")) else {
+    let Some(error_index) = lines.iter().rposition(|line| line.starts_with("error: ")) else {
         return lines.last().copied().unwrap_or("its log is empty").to_owned();
     };
-    let find = |label| lines[error_at..].iter().take(3).find_map(|line| line.strip_prefix(label));
-    let parts = [find("error: "), find("cause: "), find("next: ")];
+    let text_after = |label| lines[error_index..].iter().take(3).find_map(|line| line.strip_prefix(label));
+    let parts = [text_after("error: "), text_after("cause: "), text_after("next: ")];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
@@ -41,9 +41,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("x.log");
         std::fs::write(&log, "error: old\ninfo\nerror: port taken\ncause: x\nnext: y\nbye\n").unwrap();
-        assert_eq!(log_tail(&log), "port taken; x; y");
+        assert_eq!(summarize_log(&log), "port taken; x; y");
         std::fs::write(&log, "a\nb\n").unwrap();
-        assert_eq!(log_tail(&log), "b");
-        assert_eq!(log_tail(&dir.path().join("none")), "its log is empty");
+        assert_eq!(summarize_log(&log), "b");
+        assert_eq!(summarize_log(&dir.path().join("none")), "its log is empty");
     }
 }

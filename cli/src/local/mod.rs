@@ -1,29 +1,30 @@
-//! The local cluster, which `stratavore up` starts on this machine and `stratavore down` stops. Its nodes and agents are separate
-//! processes, and a supervisor process restarts them when they die. All their files are in one state directory, which [`Layout`]
-//! describes.
+//! The local cluster, which `stratavore up` starts on this machine and `stratavore down` stops. It consists of Raft nodes and
+//! host agents. A *host agent* is the daemon that runs commands for the cluster; those commands are called *runners*. Each node
+//! and agent is a separate process, which a supervisor process restarts if it dies. All their files are in one directory, which
+//! [`Layout`] describes.
 
 pub(crate) mod child;
 pub(crate) mod foreground;
 pub(crate) mod join;
 mod log;
-pub(crate) mod logout;
-pub(crate) mod machine;
+pub(crate) mod logout_check;
+pub(crate) mod machine_checks;
 pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod programs;
 pub(crate) mod record;
 pub(crate) mod servers;
+pub(crate) mod setup_commands;
 pub(crate) mod start;
 pub(crate) mod stop;
 pub(crate) mod supervisor;
-pub(crate) mod tool;
 
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use stratavore_settings::chain;
 use stratavore_settings::dirs;
+use stratavore_settings::format_error_chain;
 
 use crate::errors::{Exit, Failure, Result};
 
@@ -34,104 +35,110 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Returns the layout in the user's state directory.
+    /// Returns the default layout, whose root is `local` in the user's XDG state directory for Stratavore.
     ///
     /// # Errors
     /// Fails when there is no home directory.
-    pub(crate) fn of_user() -> Result<Self> {
-        let state = dirs::state_dir().map_err(|error| {
+    pub(crate) fn for_current_user() -> Result<Self> {
+        let state_dir = dirs::state_dir().map_err(|error| {
             Failure::new(Exit::Generic, "cannot tell where the local cluster is kept")
-                .cause(chain(&error))
+                .cause(format_error_chain(&error))
                 .next("set HOME or XDG_STATE_HOME")
         })?;
-        Ok(Self::at(state.join("local")))
+        Ok(Self::at(state_dir.join("local")))
     }
 
-    /// Returns the layout with `root` as its state directory.
+    /// Returns a layout that keeps all files under `root`.
     pub(crate) fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// The state directory itself.
+    /// The directory that contains all of the cluster's files.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Data directory of a node (`node-1`) or agent (`agent-1`).
-    pub(crate) fn data(&self, name: &str) -> PathBuf {
+    /// The data directory of the node or agent called `name`, such as `node-1` or `agent-1`.
+    pub(crate) fn data_dir(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// Directory of the logs.
-    pub(crate) fn logs(&self) -> PathBuf {
+    pub(crate) fn log_dir(&self) -> PathBuf {
         self.root.join("logs")
     }
 
-    /// Log of a node, an agent or the supervisor.
-    pub(crate) fn log(&self, name: &str) -> PathBuf {
-        self.logs().join(format!("{name}.log"))
+    /// The log file of a node, an agent or the supervisor.
+    pub(crate) fn log_file(&self, name: &str) -> PathBuf {
+        self.log_dir().join(format!("{name}.log"))
     }
 
     /// The file that lists the cluster's processes and ports.
-    pub(crate) fn record(&self) -> PathBuf {
+    pub(crate) fn process_list_file(&self) -> PathBuf {
         self.root.join("processes.json")
     }
 
-    /// A marker file that `down` creates if it has stopped the runners but could not tell the cluster, because no node was running. While
-    /// the file exists, the supervisor starts no agent, because restart policies would bring those runners back. The next `up` reports
-    /// the stops and removes the file.
+    /// A marker file that `stratavore down` creates if it has stopped the runners but could not tell the cluster, because no node
+    /// was running. The cluster then does not know that the runners were stopped on purpose, and would restart them once a host
+    /// agent connects. So the supervisor starts no host agent while the file exists. The next `stratavore up` reports the stops
+    /// to the cluster and removes the file.
     pub(crate) fn unreported_stop_marker(&self) -> PathBuf {
         self.root.join("ended-untold")
     }
 
-    /// Whether an agent has joined the cluster. Its identity file is the last one that a join writes.
+    /// Whether an agent has joined the cluster. `agent.json` shows this, because it is the last file that the agent's `join`
+    /// command writes.
     pub(crate) fn has_joined(&self, agent: &str) -> bool {
-        self.data(agent).join("agent.json").exists()
+        self.data_dir(agent).join("agent.json").exists()
     }
 
-    /// Whether a node has been initialised. Its identity file is the last one that `init` or `join` writes.
+    /// Whether a node has been initialised. `node.json` shows this, because it is the last file that the node's `init` or `join`
+    /// command writes.
     pub(crate) fn is_initialised(&self, node: &str) -> bool {
-        self.data(node).join("node.json").exists()
+        self.data_dir(node).join("node.json").exists()
     }
 
-    /// Creates the directories, accessible only to this user.
+    /// Creates the root and log directories, accessible only to this user.
     ///
     /// # Errors
     /// Fails when the file system reports an error.
-    pub(crate) fn create(&self) -> Result<()> {
+    pub(crate) fn create_dirs(&self) -> Result<()> {
         use std::os::unix::fs::DirBuilderExt;
-        let make = |path: &Path| std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-        make(&self.root).and_then(|()| make(&self.logs())).map_err(|error| {
-            Failure::new(Exit::Generic, format!("cannot make {}", self.root.display()))
+        let create_private_dir =
+            |path: &Path| std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+        create_private_dir(&self.root).and_then(|()| create_private_dir(&self.log_dir())).map_err(|error| {
+            Failure::new(Exit::Generic, format!("cannot create {}", self.root.display()))
                 .cause(error.to_string())
-                .next("check its permissions and the room on its disk, or set XDG_STATE_HOME")
+                .next("check the permissions and the free disk space, or set XDG_STATE_HOME to another directory")
         })
     }
 
-    /// Takes the lock that allows only one `up` or `down` at a time. Dropping the file releases it.
+    /// Takes the lock that allows only one `up` or `down` at a time. Dropping the returned file releases the lock.
     ///
     /// # Errors
     /// Fails with [`Exit::Conflict`] when another `up` or `down` holds the lock.
     pub(crate) fn lock(&self) -> Result<File> {
-        let failed = |error: std::io::Error| {
+        let to_failure = |error: std::io::Error| {
             Failure::new(Exit::Generic, format!("cannot lock {}", self.root.display()))
                 .cause(error.to_string())
         };
         let path = self.root.join("LOCK");
         let file = match File::create(&path) {
-            // The file system is read-only, which must not prevent stopping the running processes.
+            // `down` must work even on a read-only file system, so lock the existing file without writing to it.
             Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => File::open(&path),
             file => file,
         };
-        let file = file.map_err(failed)?;
+        let file = file.map_err(to_failure)?;
         match file.try_lock() {
             Ok(()) => Ok(file),
             Err(TryLockError::WouldBlock) => {
                 Err(Failure::new(Exit::Conflict, "the local cluster is being started or stopped")
-                    .cause(format!("another up or down holds {}", path.display()))
-                    .next("wait for it, then stratavore status"))
+                    .cause(format!(
+                        "another `stratavore up` or `stratavore down` holds the lock {}",
+                        path.display()
+                    ))
+                    .next("wait for that command to finish, then run `stratavore status`"))
             }
-            Err(TryLockError::Error(error)) => Err(failed(error)),
+            Err(TryLockError::Error(error)) => Err(to_failure(error)),
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Chooses the ports for the nodes of the local cluster that `up` starts. Ports that the user requested are used as they are. The
-//! others come from blocks: block 0 is the defaults, and each further block is [`STEP`] higher. A node gets the first block whose
-//! ports are free. The metrics port is chosen separately, and moves in steps of one.
+//! Chooses the ports for the nodes of the cluster that `stratavore up` starts on this machine.
+//!
+//! A port that the user requested with a flag is never replaced by another. For the remaining ports, a node gets the first
+//! *block* in which they are all free. Block 0 consists of the default gRPC, QUIC, Raft and join ports, and the ports of each
+//! further block are [`STEP`] higher. The metrics port belongs to no block: it is the first free port from its default upward.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -15,6 +17,7 @@ pub(crate) struct Ports {
     pub(crate) grpc: u16,
     pub(crate) quic: u16,
     pub(crate) raft: u16,
+    /// The port on which new members ask to join the cluster.
     pub(crate) join: u16,
     pub(crate) metrics: u16,
 }
@@ -30,51 +33,61 @@ const BLOCKS_MAX: u16 = 100;
 
 /// How a port is bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum PortKind {
     Tcp,
     Udp,
-    /// TCP on loopback, whatever the nodes listen on.
+    /// TCP on the loopback address, even if the node's other ports use another address.
     Metrics,
 }
 
-/// Whether a port can be bound on `listen` now.
-pub(crate) fn is_free(listen: IpAddr, kind: Kind, port: u16) -> bool {
+/// Whether a port can be bound on `listen_ip` now.
+pub(crate) fn is_free(listen_ip: IpAddr, kind: PortKind, port: u16) -> bool {
     match kind {
-        Kind::Tcp => TcpListener::bind(SocketAddr::from((listen, port))).is_ok(),
-        Kind::Udp => UdpSocket::bind(SocketAddr::from((listen, port))).is_ok(),
-        Kind::Metrics => TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).is_ok(),
+        PortKind::Tcp => TcpListener::bind(SocketAddr::from((listen_ip, port))).is_ok(),
+        PortKind::Udp => UdpSocket::bind(SocketAddr::from((listen_ip, port))).is_ok(),
+        PortKind::Metrics => TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).is_ok(),
     }
 }
 
-/// Chooses the ports for `nodes` nodes. `free` says whether a port can be bound.
+/// Chooses the ports for `node_count` nodes. `can_bind` says whether a port can be bound.
 ///
 /// # Errors
 /// Fails with exit code 5 when a requested port is taken, and with exit code 2 when a port is requested twice.
-pub(crate) fn choose(wanted: PortArgs, nodes: u32, free: impl Fn(Kind, u16) -> bool) -> Result<Vec<Ports>> {
+pub(crate) fn choose(
+    requested: PortArgs,
+    node_count: u32,
+    can_bind: impl Fn(PortKind, u16) -> bool,
+) -> Result<Vec<Ports>> {
     let mut chosen: Vec<Ports> = Vec::new();
     let (mut next_block, mut next_metrics_offset) = (0, 0);
-    for node in 0..u16::try_from(nodes).unwrap_or(u16::MAX) {
-        let wanted = shifted(wanted, node);
-        refuse_taken(wanted, &free)?;
-        let unclaimed = |kind, port| free(kind, port) && !chosen.iter().any(|ports| ports.uses(kind, port));
-        let found = (next_block..BLOCKS_MAX).find_map(|block| {
-            let candidate = candidate(wanted, block);
+    for node in 0..u16::try_from(node_count).unwrap_or(u16::MAX) {
+        let requested = requested_for_node(requested, node);
+        refuse_unusable(requested, &can_bind)?;
+        let is_available =
+            |kind, port| can_bind(kind, port) && !chosen.iter().any(|ports| ports.uses(kind, port));
+        let free_block = (next_block..BLOCKS_MAX).find_map(|block| {
+            let candidate = block_ports(requested, block);
             let needed = [
-                (Kind::Tcp, candidate.grpc),
-                (Kind::Udp, candidate.quic),
-                (Kind::Tcp, candidate.raft),
-                (Kind::Tcp, candidate.join),
+                (PortKind::Tcp, candidate.grpc),
+                (PortKind::Udp, candidate.quic),
+                (PortKind::Tcp, candidate.raft),
+                (PortKind::Tcp, candidate.join),
             ];
-            needed.into_iter().all(|(kind, port)| unclaimed(kind, port)).then_some((block, candidate))
+            needed.into_iter().all(|(kind, port)| is_available(kind, port)).then_some((block, candidate))
         });
         let metrics = (next_metrics_offset..BLOCKS_MAX).find_map(|offset| {
-            let port = wanted.metrics_port.unwrap_or(DEFAULT.metrics + offset);
-            unclaimed(Kind::Metrics, port).then_some((offset, port))
+            let port = requested.metrics_port.unwrap_or(DEFAULT.metrics + offset);
+            is_available(PortKind::Metrics, port).then_some((offset, port))
         });
-        let (Some((block, mut ports)), Some((metrics_offset, metrics))) = (found, metrics) else {
+        let (Some((block, mut ports)), Some((metrics_offset, metrics))) = (free_block, metrics) else {
             return Err(Failure::new(Exit::Conflict, "there are no free ports for the local cluster")
-                .cause(format!("the defaults from {} and {} on are taken", DEFAULT.grpc, DEFAULT.metrics))
-                .next("give --grpc-port, --quic-port, --raft-port, --join-port and --metrics-port"));
+                .cause(format!(
+                    "too many of the ports from {} upward or from {} upward are taken",
+                    DEFAULT.grpc, DEFAULT.metrics
+                ))
+                .next(
+                    "choose ports with --grpc-port, --quic-port, --raft-port, --join-port and --metrics-port",
+                ));
         };
         ports.metrics = metrics;
         refuse_duplicates(ports)?;
@@ -86,66 +99,70 @@ pub(crate) fn choose(wanted: PortArgs, nodes: u32, free: impl Fn(Kind, u16) -> b
 
 impl Ports {
     /// Returns the ports as command-line flags for a node.
-    pub(crate) fn flags(self) -> Vec<String> {
+    pub(crate) fn to_flags(self) -> Vec<String> {
         let Self { grpc, quic, raft, join, metrics } = self;
         let named = [("grpc", grpc), ("quic", quic), ("raft", raft), ("join", join), ("metrics", metrics)];
         named.into_iter().flat_map(|(name, port)| [format!("--{name}-port"), port.to_string()]).collect()
     }
 
-    fn uses(&self, kind: Kind, port: u16) -> bool {
+    fn uses(&self, kind: PortKind, port: u16) -> bool {
         match kind {
-            Kind::Udp => self.quic == port,
-            Kind::Tcp | Kind::Metrics => [self.grpc, self.raft, self.join, self.metrics].contains(&port),
+            PortKind::Udp => self.quic == port,
+            PortKind::Tcp | PortKind::Metrics => {
+                [self.grpc, self.raft, self.join, self.metrics].contains(&port)
+            }
         }
     }
 }
 
-/// Returns the requested ports for the node with index `node`. The flags give the first node's ports, and each further node is
-/// one step higher.
-fn shifted(wanted: PortArgs, node: u16) -> PortArgs {
+/// Returns the requested ports for the node with index `node`. The flags give the first node's ports. Each further node's ports
+/// are [`STEP`] higher, except for the metrics port, which is one higher.
+fn requested_for_node(requested: PortArgs, node: u16) -> PortArgs {
     let shift = |port: Option<u16>, step: u16| port.map(|port| port.saturating_add(node * step));
     PortArgs {
-        grpc_port: shift(wanted.grpc_port, STEP),
-        quic_port: shift(wanted.quic_port, STEP),
-        raft_port: shift(wanted.raft_port, STEP),
-        join_port: shift(wanted.join_port, STEP),
-        metrics_port: shift(wanted.metrics_port, 1),
+        grpc_port: shift(requested.grpc_port, STEP),
+        quic_port: shift(requested.quic_port, STEP),
+        raft_port: shift(requested.raft_port, STEP),
+        join_port: shift(requested.join_port, STEP),
+        metrics_port: shift(requested.metrics_port, 1),
     }
 }
 
-/// The ports of a block, with the requested ports in place of the block's own. The caller sets the metrics port.
-fn candidate(wanted: PortArgs, block: u16) -> Ports {
-    let port = |wanted: Option<u16>, default: u16| wanted.unwrap_or(default + block * STEP);
+/// Returns the ports of a block, in which each requested port replaces the block's port. The caller sets the metrics port.
+fn block_ports(requested: PortArgs, block: u16) -> Ports {
+    let port = |requested: Option<u16>, default: u16| requested.unwrap_or(default + block * STEP);
     Ports {
-        grpc: port(wanted.grpc_port, DEFAULT.grpc),
-        quic: port(wanted.quic_port, DEFAULT.quic),
-        raft: port(wanted.raft_port, DEFAULT.raft),
-        join: port(wanted.join_port, DEFAULT.join),
+        grpc: port(requested.grpc_port, DEFAULT.grpc),
+        quic: port(requested.quic_port, DEFAULT.quic),
+        raft: port(requested.raft_port, DEFAULT.raft),
+        join: port(requested.join_port, DEFAULT.join),
         metrics: DEFAULT.metrics,
     }
 }
 
-/// Fails if a requested port is 0 or taken. Such a port is never silently replaced by another.
-fn refuse_taken(wanted: PortArgs, free: impl Fn(Kind, u16) -> bool) -> Result<()> {
+/// Fails if a requested port is 0 or taken.
+fn refuse_unusable(requested: PortArgs, can_bind: impl Fn(PortKind, u16) -> bool) -> Result<()> {
     let named = [
-        ("--grpc-port", Kind::Tcp, wanted.grpc_port),
-        ("--quic-port", Kind::Udp, wanted.quic_port),
-        ("--raft-port", Kind::Tcp, wanted.raft_port),
-        ("--join-port", Kind::Tcp, wanted.join_port),
-        ("--metrics-port", Kind::Metrics, wanted.metrics_port),
+        ("--grpc-port", PortKind::Tcp, requested.grpc_port),
+        ("--quic-port", PortKind::Udp, requested.quic_port),
+        ("--raft-port", PortKind::Tcp, requested.raft_port),
+        ("--join-port", PortKind::Tcp, requested.join_port),
+        ("--metrics-port", PortKind::Metrics, requested.metrics_port),
     ];
     for (flag, kind, port) in named {
         let Some(port) = port else { continue };
         if port == 0 {
             return Err(Failure::usage(format!("{flag} 0 cannot be used"))
                 .cause("nodes and clients need a fixed port")
-                .next(format!("give {flag} a number, or leave it out")));
+                .next(format!("give {flag} a number other than 0, or leave it out")));
         }
-        if !free(kind, port) {
-            let protocol = if kind == Kind::Udp { "UDP" } else { "TCP" };
+        if !can_bind(kind, port) {
+            let protocol = if kind == PortKind::Udp { "UDP" } else { "TCP" };
             return Err(Failure::new(Exit::Conflict, format!("port {port} is taken"))
-                .cause(format!("another program holds {protocol} port {port}, which {flag} names"))
-                .next(format!("give {flag} another number, or leave it out to take a free one")));
+                .cause(format!(
+                    "another program uses {protocol} port {port}, which was requested with {flag}"
+                ))
+                .next(format!("give {flag} another number, or leave it out to get a free port")));
         }
     }
     Ok(())
@@ -153,9 +170,9 @@ fn refuse_taken(wanted: PortArgs, free: impl Fn(Kind, u16) -> bool) -> Result<()
 
 fn refuse_duplicates(ports: Ports) -> Result<()> {
     let tcp = [ports.grpc, ports.raft, ports.join, ports.metrics];
-    match (0..tcp.len()).find(|at| tcp[..*at].contains(&tcp[*at])) {
+    match (0..tcp.len()).find(|index| tcp[..*index].contains(&tcp[*index])) {
         None => Ok(()),
-        Some(at) => Err(Failure::usage(format!("port {} is named twice", tcp[at]))
+        Some(index) => Err(Failure::usage(format!("port {} is assigned twice", tcp[index]))
             .cause("gRPC, raft, join and metrics each need a port of their own")
             .next("stratavore up --help")),
     }
@@ -165,56 +182,56 @@ fn refuse_duplicates(ports: Ports) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// A `free` function for which only `ports` are taken.
-    fn taken(ports: &'static [u16]) -> impl Fn(Kind, u16) -> bool {
+    /// A `can_bind` function for which only `ports` are taken.
+    fn free_except(ports: &'static [u16]) -> impl Fn(PortKind, u16) -> bool {
         move |_, port| !ports.contains(&port)
     }
 
     #[test]
     fn the_defaults_are_used_when_free() {
-        assert_eq!(choose(PortArgs::default(), 1, taken(&[])).unwrap(), [DEFAULT]);
+        assert_eq!(choose(PortArgs::default(), 1, free_except(&[])).unwrap(), [DEFAULT]);
     }
 
     #[test]
     fn a_taken_default_selects_the_next_block_and_the_metrics_port_is_chosen_separately() {
-        let moved = choose(PortArgs::default(), 1, taken(&[50053, 9091, 9092])).unwrap();
+        let moved = choose(PortArgs::default(), 1, free_except(&[50053, 9091, 9092])).unwrap();
         assert_eq!(moved, [Ports { grpc: 50061, quic: 50062, raft: 50063, join: 50064, metrics: 9093 }]);
     }
 
     #[test]
     fn several_nodes_are_a_step_apart_and_never_collide() {
-        let three = choose(PortArgs::default(), 3, taken(&[50061])).unwrap();
+        let three = choose(PortArgs::default(), 3, free_except(&[50061])).unwrap();
         assert_eq!(three.iter().map(|p| p.grpc).collect::<Vec<_>>(), [50051, 50071, 50081]);
         assert_eq!(three.iter().map(|p| p.metrics).collect::<Vec<_>>(), [9091, 9092, 9093]);
-        let wanted = PortArgs { grpc_port: Some(20000), ..Default::default() };
-        let named = choose(wanted, 2, taken(&[])).unwrap();
-        assert_eq!(named.iter().map(|p| p.grpc).collect::<Vec<_>>(), [20000, 20010]);
+        let requested = PortArgs { grpc_port: Some(20000), ..Default::default() };
+        let two = choose(requested, 2, free_except(&[])).unwrap();
+        assert_eq!(two.iter().map(|p| p.grpc).collect::<Vec<_>>(), [20000, 20010]);
     }
 
     #[test]
     fn a_requested_port_is_used_or_refused() {
-        let wanted = PortArgs { grpc_port: Some(20000), metrics_port: Some(20009), ..Default::default() };
-        let ports = choose(wanted, 1, taken(&[50052])).unwrap()[0];
+        let requested = PortArgs { grpc_port: Some(20000), metrics_port: Some(20009), ..Default::default() };
+        let ports = choose(requested, 1, free_except(&[50052])).unwrap()[0];
         assert_eq!((ports.grpc, ports.quic, ports.metrics), (20000, 50062, 20009));
-        let refused = choose(wanted, 1, taken(&[20009])).unwrap_err();
-        assert_eq!(refused.exit(), Exit::Conflict);
+        let refused = choose(requested, 1, free_except(&[20009])).unwrap_err();
+        assert_eq!(refused.exit_status(), Exit::Conflict);
         assert!(refused.render().contains("--metrics-port"), "{}", refused.render());
     }
 
     #[test]
     fn zero_and_duplicate_ports_are_usage_errors() {
         let zero = PortArgs { raft_port: Some(0), ..Default::default() };
-        assert_eq!(choose(zero, 1, taken(&[])).unwrap_err().exit(), Exit::Usage);
+        assert_eq!(choose(zero, 1, free_except(&[])).unwrap_err().exit_status(), Exit::Usage);
         let doubled = PortArgs { grpc_port: Some(20000), join_port: Some(20000), ..Default::default() };
-        assert_eq!(choose(doubled, 1, taken(&[])).unwrap_err().exit(), Exit::Usage);
+        assert_eq!(choose(doubled, 1, free_except(&[])).unwrap_err().exit_status(), Exit::Usage);
     }
 
     #[test]
     fn a_bound_port_is_not_free() {
         let held = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = held.local_addr().unwrap().port();
-        assert!(!is_free(Ipv4Addr::LOCALHOST.into(), Kind::Tcp, port));
+        assert!(!is_free(Ipv4Addr::LOCALHOST.into(), PortKind::Tcp, port));
         drop(held);
-        assert!(is_free(Ipv4Addr::LOCALHOST.into(), Kind::Tcp, port));
+        assert!(is_free(Ipv4Addr::LOCALHOST.into(), PortKind::Tcp, port));
     }
 }

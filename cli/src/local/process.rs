@@ -1,5 +1,5 @@
-//! Finds, signals and waits for the processes of the cluster that `stratavore up` runs on this machine. A process is identified by its
-//! pid and its start time, so a new process that reuses the pid is never mistaken for it.
+//! Finds, signals and waits for the processes of the local cluster that `stratavore up` starts. A process is identified by its
+//! pid together with its start time, so two processes with the same pid are never confused.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -8,13 +8,12 @@ use std::time::Duration;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
-use crate::readable::Readable;
+use crate::fd_readiness::Readable;
 
-/// A process, identified unambiguously.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Process {
     pub(crate) pid: u32,
-    /// Clock ticks from boot to its start, as /proc says.
+    /// The start time of the process in clock ticks since boot, from `/proc/PID/stat`.
     pub(crate) started_ticks: u64,
 }
 
@@ -26,17 +25,17 @@ impl Process {
     }
 
     /// Returns the current process.
-    pub(crate) fn own() -> Option<Self> {
+    pub(crate) fn current() -> Option<Self> {
         Self::find(std::process::id())
     }
 
-    /// Whether it is still running; a zombie is not.
+    /// Whether the process is still running. A zombie does not count as running.
     pub(crate) fn is_alive(self) -> bool {
         Self::find(self.pid) == Some(self)
     }
 
-    /// Waits until this dead process is no longer a zombie, or until `limit` has passed.
-    pub(crate) async fn wait_until_reaped(self, limit: Duration) {
+    /// Waits until this process, which has already exited, is no longer a zombie. Gives up after `timeout`.
+    pub(crate) async fn wait_until_reaped(self, timeout: Duration) {
         const POLL_INTERVAL: Duration = Duration::from_millis(50);
         let proc_dir = std::path::PathBuf::from(format!("/proc/{}", self.pid));
         let reaped = async {
@@ -46,15 +45,15 @@ impl Process {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        // A timeout is not an error here, because the caller's next step reports any problem.
-        tokio::time::timeout(limit, reaped).await.ok();
+        // Timing out is not an error: the caller goes on and tries to start a replacement for the process anyway.
+        tokio::time::timeout(timeout, reaped).await.ok();
     }
 
     /// Opens a pidfd for the process, if it is running.
-    fn pidfd(self) -> Option<OwnedFd> {
+    fn open_pidfd(self) -> Option<OwnedFd> {
         let pid = Pid::from_raw(i32::try_from(self.pid).ok()?)?;
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok()?;
-        // The pid may have been reused before the pidfd was opened.
+        // Check the start time, because another process might have got the pid before the pidfd was opened.
         self.is_alive().then_some(pidfd)
     }
 
@@ -63,33 +62,33 @@ impl Process {
     /// # Errors
     /// Fails when the process belongs to another user.
     pub(crate) fn signal(self, signal: Signal) -> io::Result<()> {
-        match self.pidfd().map(|pidfd| pidfd_send_signal(pidfd, signal)) {
+        match self.open_pidfd().map(|pidfd| pidfd_send_signal(pidfd, signal)) {
             None | Some(Ok(()) | Err(rustix::io::Errno::SRCH)) => Ok(()),
             Some(Err(error)) => Err(error.into()),
         }
     }
 
-    /// Waits until the process has ended.
+    /// Waits until the process has exited.
     ///
     /// # Errors
-    /// Fails when the kernel cannot wait for it (before Linux 5.3).
-    pub(crate) async fn ended(self) -> io::Result<()> {
-        let Some(pidfd) = self.pidfd() else { return Ok(()) };
+    /// Fails when the kernel does not support waiting on a pidfd (before Linux 5.3).
+    pub(crate) async fn wait_for_exit(self) -> io::Result<()> {
+        let Some(pidfd) = self.open_pidfd() else { return Ok(()) };
         // A pidfd becomes readable when its process ends.
         Readable::new(pidfd)?.wait().await
     }
 
-    /// Sends SIGTERM, and SIGKILL if the process still runs after `grace`. Returns when it has ended.
+    /// Sends SIGTERM, and SIGKILL if the process still runs after `grace`. Returns when the process has ended.
     ///
     /// # Errors
-    /// Fails when it cannot be signalled or waited for.
+    /// Fails when the process cannot be signalled or waited for.
     pub(crate) async fn stop(self, grace: Duration) -> io::Result<Stopped> {
         self.signal(Signal::TERM)?;
-        if tokio::time::timeout(grace, self.ended()).await.is_ok_and(|ended| ended.is_ok()) {
-            return Ok(Stopped::ByItself);
+        if tokio::time::timeout(grace, self.wait_for_exit()).await.is_ok_and(|result| result.is_ok()) {
+            return Ok(Stopped::Gracefully);
         }
         self.signal(Signal::KILL)?;
-        self.ended().await?;
+        self.wait_for_exit().await?;
         Ok(Stopped::Killed)
     }
 }
@@ -98,7 +97,7 @@ impl Process {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stopped {
     /// It exited within the grace period after SIGTERM.
-    ByItself,
+    Gracefully,
     /// It needed SIGKILL.
     Killed,
 }
@@ -121,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_start_time_is_found_behind_any_name() {
+    fn the_start_time_is_parsed_even_if_the_process_name_contains_parentheses() {
         let stat = "42 (a) b (c) S 1 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 1000 200";
         assert_eq!(parse_stat(stat), Some(987_654));
         assert_eq!(parse_stat(&stat.replace(" S 1", " Z 1")), None);
@@ -130,9 +129,9 @@ mod tests {
 
     #[test]
     fn a_reused_pid_is_not_the_same_process() {
-        let own = Process::own().unwrap();
-        assert!(own.is_alive());
-        assert!(!Process { started_ticks: own.started_ticks + 1, ..own }.is_alive());
+        let current = Process::current().unwrap();
+        assert!(current.is_alive());
+        assert!(!Process { started_ticks: current.started_ticks + 1, ..current }.is_alive());
     }
 
     #[tokio::test]
@@ -151,6 +150,6 @@ mod tests {
         assert!(!child.wait().await.unwrap().success());
         assert!(!process.is_alive());
         process.signal(Signal::KILL).unwrap();
-        process.ended().await.unwrap();
+        process.wait_for_exit().await.unwrap();
     }
 }

@@ -1,7 +1,9 @@
-//! Creates, starts and stops the local cluster's own Postgres and RabbitMQ, for `up --with-postgres --with-rabbitmq`. They run
-//! from the installed packages, on loopback, with their own directories and passwords. The system's own services are not touched.
+//! Creates, starts and stops the Postgres and RabbitMQ servers for `stratavore up --with-postgres --with-rabbitmq`. That command
+//! runs a *local cluster* on this machine, which exports its events to these servers. A `Layout` gives the paths in the local
+//! cluster's state directory.
 //!
-//! The local cluster is the one that `stratavore up` runs on this machine. A `Layout` gives the paths in its state directory.
+//! The servers use the programs of the installed packages, listen on loopback, and have their own directories and passwords. Any
+//! Postgres or RabbitMQ that runs as a system service is not touched.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -11,20 +13,20 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use stratavore_servers::{ErlangNode, Missing, Postgres, Rabbitmq};
+use stratavore_servers::{ErlangNode, NotInstalled, Postgres, Rabbitmq};
 use stratavore_settings::write::replace_private;
 use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
-use super::log::{log_tail, open_log};
+use super::log::{open_log, summarize_log};
 use super::process::Process;
-use super::record::Record;
+use super::record::LocalClusterRecord;
 use super::{Layout, ports};
 use crate::args::UpArgs;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// The nodes' user name on both servers.
+/// The user name with which the cluster's nodes log in to both servers.
 const USER: &str = "stratavore";
 
 const DATABASE: &str = "stratavore_state";
@@ -33,8 +35,9 @@ const DATABASE: &str = "stratavore_state";
 const FIRST_PORT: u16 = 25_400;
 
 /// RabbitMQ takes a few seconds to start, and much longer on a busy machine.
-const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// How many times RabbitMQ is started before giving up.
 const RABBITMQ_STARTS_MAX: u16 = 3;
 
 /// How long to wait for a killed Postgres to be reaped. The init process of some containers reaps only every few seconds.
@@ -49,8 +52,8 @@ const STOP_GRACE: Duration = Duration::from_secs(30);
 /// root's state directory.
 const POSTGRES_PARENT_FOR_ROOT: &str = "/var/lib/stratavore-local";
 
-/// The content of `servers.json`. The cluster's other processes are listed in `processes.json`, which only the process that
-/// supervises them may write.
+/// The content of `servers.json`. The local cluster's other processes are listed in `processes.json`. The servers need a file of
+/// their own, because only the background process that supervises the cluster is allowed to write that list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Servers {
     pub(crate) postgres: Option<Server>,
@@ -73,23 +76,23 @@ impl Servers {
     /// Reads `servers.json`. A missing file means that there are no servers.
     ///
     /// # Errors
-    /// Fails when it cannot be read.
+    /// Fails when the file cannot be read or parsed.
     pub(crate) fn load(layout: &Layout) -> Result<Self> {
         let path = servers_file(layout);
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            Err(error) => return Err(failed("cannot read servers.json", &error)),
+            Err(error) => return Err(failure("cannot read servers.json", &error)),
         };
-        serde_json::from_str(&text).map_err(|error| failed("cannot use servers.json", &error))
+        serde_json::from_str(&text).map_err(|error| failure("cannot use servers.json", &error))
     }
 
     fn save(&self, layout: &Layout) -> Result<()> {
         let text = serde_json::to_string_pretty(self)
-            .map_err(|error| failed("cannot write servers.json", &error))?;
-        // Only this user may read the file, because it contains the passwords.
+            .map_err(|error| failure("cannot write servers.json", &error))?;
+        // The file contains the passwords, so make it readable only by its owner.
         replace_private(&servers_file(layout), text.as_bytes())
-            .map_err(|error| failed("cannot write servers.json", &error))
+            .map_err(|error| failure("cannot write servers.json", &error))
     }
 
     /// Returns the environment variables that configure a node to use these servers.
@@ -120,7 +123,7 @@ fn servers_file(layout: &Layout) -> PathBuf {
     layout.root().join("servers.json")
 }
 
-fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
+fn failure(what: &str, error: &dyn std::error::Error) -> Failure {
     Failure::new(Exit::Generic, what).cause(error.to_string())
 }
 
@@ -129,31 +132,39 @@ fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
 ///
 /// # Errors
 /// Fails when a package is missing, when the cluster already runs without a requested server, or when a server does not start.
-pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record>) -> Result<()> {
+pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&LocalClusterRecord>) -> Result<()> {
     let mut servers = Servers::load(layout)?;
     let adds_server = (args.with_postgres && servers.postgres.is_none())
         || (args.with_rabbitmq && servers.rabbitmq.is_none());
-    if adds_server && record.is_some_and(|record| record.nodes.iter().any(|node| node.alive().is_some())) {
-        return Err(Failure::new(Exit::Conflict, "the local cluster runs without these servers")
-            .cause("its nodes learn of them when they start")
-            .next("run stratavore down (which ends its runners), then repeat this command"));
+    if adds_server
+        && record.is_some_and(|record| record.nodes.iter().any(|node| node.running_process().is_some()))
+    {
+        return Err(Failure::new(
+            Exit::Conflict,
+            "the local cluster is already running without the requested servers",
+        )
+        .cause("its nodes read the addresses of the servers only at startup")
+        .next(
+            "run `stratavore down` (which ends all commands that the cluster runs), then repeat this command",
+        ));
     }
     if args.with_postgres && servers.postgres.is_none() {
-        view::print_message("setting up Postgres for the history");
-        servers.postgres = Some(make_postgres(layout).await?);
+        view::print_message("setting up Postgres to store the cluster's events");
+        servers.postgres = Some(set_up_postgres(layout).await?);
         servers.save(layout)?;
     }
     if args.with_rabbitmq && servers.rabbitmq.is_none() {
-        view::print_message("setting up RabbitMQ for the events");
-        servers.rabbitmq = Some(make_rabbitmq(layout)?);
+        view::print_message("setting up RabbitMQ to publish the cluster's events");
+        servers.rabbitmq = Some(set_up_rabbitmq(layout)?);
         servers.save(layout)?;
     }
-    if let Some(server) = servers.postgres.as_mut().filter(|server| server.alive().is_none()) {
-        // The old pid is in the lock file of Postgres, which would mistake the zombie for a running server.
+    if let Some(server) = servers.postgres.as_mut().filter(|server| server.running_process().is_none()) {
+        // A killed Postgres leaves its pid in a lock file. Until that process is reaped, a new Postgres would take it for a
+        // running server and refuse to start.
         if let Some(killed) = server.process {
             killed.wait_until_reaped(REAP_TIMEOUT).await;
         }
-        run_postgres(layout, server)?;
+        spawn_postgres(layout, server)?;
     }
     servers.save(layout)?;
     start_rabbitmq(layout, &mut servers).await?;
@@ -163,23 +174,23 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
     print_connection_info(layout, &servers)
 }
 
-/// Starts RabbitMQ, and retries with other Erlang ports if it exits during startup. Erlang binds its two ports some seconds after
-/// they were found free, and exits if another process has taken one by then.
+/// Starts RabbitMQ, and retries with other ports if it exits during startup. RabbitMQ's Erlang runtime needs two ports of its
+/// own. It binds them some seconds after they were found free, and exits if another process has taken one by then.
 async fn start_rabbitmq(layout: &Layout, servers: &mut Servers) -> Result<()> {
     let mut starts = 0;
     while let Some(server) = &mut servers.rabbitmq {
-        if server.alive().is_none() {
-            // A broker that was killed leaves its epmd running.
+        if server.running_process().is_none() {
+            // A RabbitMQ that was killed leaves its epmd running.
             if let Some(epmd) = server.epmd.take() {
-                epmd.stop(STOP_GRACE).await.map_err(|error| failed("cannot stop the old epmd", &error))?;
+                epmd.stop(STOP_GRACE).await.map_err(|error| failure("cannot stop the old epmd", &error))?;
             }
-            run_rabbitmq(layout, server, starts)?;
+            spawn_rabbitmq(layout, server, starts)?;
             starts += 1;
         }
         let server = server.clone();
         servers.save(layout)?;
         match wait_until_listening(layout, "rabbitmq", &server).await {
-            Err(_) if server.alive().is_none() && starts < RABBITMQ_STARTS_MAX => {
+            Err(_) if server.running_process().is_none() && starts < RABBITMQ_STARTS_MAX => {
                 view::print_message("RabbitMQ exited during startup; trying again with other ports");
             }
             outcome => return outcome,
@@ -193,7 +204,7 @@ fn print_connection_info(layout: &Layout, servers: &Servers) -> Result<()> {
     if let Some(Server { port, password, .. }) = &servers.postgres {
         let file = layout.root().join("pgpass");
         replace_private(&file, format!("127.0.0.1:{port}:*:{USER}:{password}\n").as_bytes())
-            .map_err(|error| failed("cannot write the password for psql", &error))?;
+            .map_err(|error| failure("cannot write the password for psql", &error))?;
         let file = file.to_string_lossy().replace('\'', r"'\''");
         view::print_message(&format!(
             "Postgres: PGPASSFILE='{file}' psql postgres://{USER}@127.0.0.1:{port}/{DATABASE}"
@@ -219,14 +230,14 @@ pub(crate) async fn stop(layout: &Layout) -> Result<()> {
             process
                 .stop(STOP_GRACE)
                 .await
-                .map_err(|error| failed("cannot stop Postgres or RabbitMQ", &error))?;
+                .map_err(|error| failure("cannot stop Postgres or RabbitMQ", &error))?;
         }
     }
     if servers == Servers::default() { Ok(()) } else { servers.save(layout) }
 }
 
-/// Removes the Postgres directory if it is outside the state directory.
-pub(crate) fn purge(layout: &Layout) {
+/// Removes the Postgres directory if it is outside the state directory, where deleting the state directory would miss it.
+pub(crate) fn remove_external_postgres_dir(layout: &Layout) {
     let Ok(servers) = Servers::load(layout) else { return };
     if let Some(server) =
         servers.postgres.filter(|server| server.directory.starts_with(POSTGRES_PARENT_FOR_ROOT))
@@ -238,37 +249,36 @@ pub(crate) fn purge(layout: &Layout) {
 }
 
 impl Server {
-    /// The server's process, if it is running.
-    fn alive(&self) -> Option<Process> {
+    fn running_process(&self) -> Option<Process> {
         self.process.filter(|process| process.is_alive())
     }
 }
 
 async fn wait_until_listening(layout: &Layout, name: &str, server: &Server) -> Result<()> {
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, server.port));
     while TcpStream::connect_timeout(&address, POLL_INTERVAL).is_err() {
-        if server.alive().is_none() || begin.elapsed() > READY_TIMEOUT {
+        if server.running_process().is_none() || started_at.elapsed() > READY_TIMEOUT {
             return Err(Failure::new(Exit::Generic, format!("{name} does not start"))
-                .cause(log_tail(&layout.log(name)))
-                .next(format!("see {}", layout.log(name).display())));
+                .cause(summarize_log(&layout.log_file(name)))
+                .next(format!("see {}", layout.log_file(name).display())));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Returns the first free port among the 200 that begin at `after`.
-fn free_port(after: u16) -> Result<u16> {
-    let free = |port: &u16| ports::is_free(Ipv4Addr::LOCALHOST.into(), ports::Kind::Tcp, *port);
-    (after..after.saturating_add(200)).find(free).ok_or_else(|| {
-        Failure::new(Exit::Conflict, "there is no free port for a server of the history")
-            .cause(format!("{after} and those behind it are taken"))
+/// Returns the first free port among the 200 that begin at `first`.
+fn find_free_port(first: u16) -> Result<u16> {
+    let is_free = |port: &u16| ports::is_free(Ipv4Addr::LOCALHOST.into(), ports::PortKind::Tcp, *port);
+    (first..first.saturating_add(200)).find(is_free).ok_or_else(|| {
+        Failure::new(Exit::Conflict, "there is no free port for Postgres or RabbitMQ")
+            .cause(format!("the 200 ports starting at {first} are all in use"))
     })
 }
 
-impl From<Missing> for Failure {
-    fn from(missing: Missing) -> Self {
+impl From<NotInstalled> for Failure {
+    fn from(missing: NotInstalled) -> Self {
         Self::new(Exit::NotFound, missing.to_string())
             .cause(missing.cause)
             .next(format!("sudo apt-get install -y {}", missing.package))
@@ -276,37 +286,40 @@ impl From<Missing> for Failure {
 }
 
 /// Creates the directory and the database, without starting the server.
-async fn make_postgres(layout: &Layout) -> Result<Server> {
+async fn set_up_postgres(layout: &Layout) -> Result<Server> {
     let postgres = Postgres::find()?;
-    let directory = if postgres.changes_user() {
+    let directory = if postgres.runs_as_other_user() {
         Path::new(POSTGRES_PARENT_FOR_ROOT).join(format!("postgres-{}", Uuid::new_v4().simple()))
     } else {
-        layout.data("postgres")
+        layout.data_dir("postgres")
     };
-    let make = || -> io::Result<()> {
-        if postgres.changes_user() {
+    let create_directory = || -> io::Result<()> {
+        if postgres.runs_as_other_user() {
             std::fs::DirBuilder::new().recursive(true).mode(0o755).create(POSTGRES_PARENT_FOR_ROOT)?;
         }
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         postgres.chown_to_server_user(&directory)
     };
-    make().map_err(|error| failed("cannot make the directory of Postgres", &error))?;
+    create_directory().map_err(|error| failure("cannot make the directory of Postgres", &error))?;
     let password = Uuid::new_v4().simple().to_string();
-    let (data, pwfile) = (directory.join("data"), directory.join("secret"));
+    let (data_dir, password_file) = (directory.join("data"), directory.join("secret"));
     let write_password_file = || -> io::Result<()> {
-        std::fs::write(&pwfile, &password)?;
-        postgres.chown_to_server_user(&pwfile)
+        std::fs::write(&password_file, &password)?;
+        postgres.chown_to_server_user(&password_file)
     };
-    write_password_file().map_err(|error| failed("cannot write the password for initdb", &error))?;
+    write_password_file().map_err(|error| failure("cannot write the password for initdb", &error))?;
     let mut initdb = postgres.command("initdb", &directory);
-    initdb.args(["--auth=scram-sha-256", "--username", USER, "--encoding=UTF8", "--pwfile"]).arg(&pwfile);
-    initdb.arg("--pgdata").arg(&data);
+    initdb
+        .args(["--auth=scram-sha-256", "--username", USER, "--encoding=UTF8", "--pwfile"])
+        .arg(&password_file);
+    initdb.arg("--pgdata").arg(&data_dir);
     run_with_input(initdb, "", "initdb").await?;
-    std::fs::remove_file(&pwfile).map_err(|error| failed("cannot remove the password for initdb", &error))?;
+    std::fs::remove_file(&password_file)
+        .map_err(|error| failure("cannot remove the password for initdb", &error))?;
     let mut single_user = postgres.command("postgres", &directory);
-    single_user.arg("--single").arg("-D").arg(&data).arg("postgres");
+    single_user.arg("--single").arg("-D").arg(&data_dir).arg("postgres");
     run_with_input(single_user, &format!("CREATE DATABASE {DATABASE};\n"), "postgres").await?;
-    Ok(Server { directory, port: free_port(FIRST_PORT)?, password, process: None, epmd: None })
+    Ok(Server { directory, port: find_free_port(FIRST_PORT)?, password, process: None, epmd: None })
 }
 
 /// Runs a program to completion with `input` on its stdin.
@@ -314,12 +327,12 @@ async fn run_with_input(command: Command, input: &str, name: &str) -> Result<()>
     let mut command = tokio::process::Command::from(command);
     let what = format!("{name} cannot be run");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().map_err(|error| failed(&what, &error))?;
+    let mut child = command.spawn().map_err(|error| failure(&what, &error))?;
     if let Some(mut stdin) = child.stdin.take() {
         // A write error is ignored: if the program has exited early, its own error is reported below.
         stdin.write_all(input.as_bytes()).await.ok();
     }
-    let output = child.wait_with_output().await.map_err(|error| failed(&what, &error))?;
+    let output = child.wait_with_output().await.map_err(|error| failure(&what, &error))?;
     if output.status.success() {
         return Ok(());
     }
@@ -327,31 +340,35 @@ async fn run_with_input(command: Command, input: &str, name: &str) -> Result<()>
     Err(Failure::new(Exit::Generic, format!("{name} failed")).cause(stderr_text.trim().to_owned()))
 }
 
-fn run_postgres(layout: &Layout, server: &mut Server) -> Result<()> {
-    let mut command = Postgres::find()?.server(&server.directory, server.port);
+fn spawn_postgres(layout: &Layout, server: &mut Server) -> Result<()> {
+    let mut command = Postgres::find()?.server_command(&server.directory, server.port);
     command.args(["-c", "unix_socket_directories="]);
     server.process = Some(spawn_detached(layout, "postgres", command)?);
     Ok(())
 }
 
-fn make_rabbitmq(layout: &Layout) -> Result<Server> {
-    let directory = layout.data("rabbitmq");
+fn set_up_rabbitmq(layout: &Layout) -> Result<Server> {
+    let directory = layout.data_dir("rabbitmq");
     let password = Uuid::new_v4().simple().to_string();
-    let port = free_port(FIRST_PORT + 200)?;
-    Rabbitmq::prepare(&directory, port, &format!("default_user = {USER}\ndefault_pass = {password}\n"))
-        .map_err(|error| failed("cannot make the directory of RabbitMQ", &error))?;
+    let port = find_free_port(FIRST_PORT + 200)?;
+    Rabbitmq::write_config_files(
+        &directory,
+        port,
+        &format!("default_user = {USER}\ndefault_pass = {password}\n"),
+    )
+    .map_err(|error| failure("cannot make the directory of RabbitMQ", &error))?;
     Ok(Server { directory, port, password, process: None, epmd: None })
 }
 
-fn run_rabbitmq(layout: &Layout, server: &mut Server, earlier_starts: u16) -> Result<()> {
+fn spawn_rabbitmq(layout: &Layout, server: &mut Server, earlier_starts: u16) -> Result<()> {
     // Each kind of port is searched in a range of its own, and each retry searches from 10 ports further on.
     let node = ErlangNode {
         name: "stratavore-local".to_owned(),
-        distribution_port: free_port(FIRST_PORT + 400 + 10 * earlier_starts)?,
-        epmd_port: free_port(FIRST_PORT + 600 + 10 * earlier_starts)?,
+        distribution_port: find_free_port(FIRST_PORT + 400 + 10 * earlier_starts)?,
+        epmd_port: find_free_port(FIRST_PORT + 600 + 10 * earlier_starts)?,
     };
-    let command = Rabbitmq::find()?.server(&server.directory, &node);
-    server.epmd = Some(spawn_detached(layout, "epmd", node.epmd(&server.directory))?);
+    let command = Rabbitmq::find()?.server_command(&server.directory, &node);
+    server.epmd = Some(spawn_detached(layout, "epmd", node.epmd_command(&server.directory))?);
     server.process = Some(spawn_detached(layout, "rabbitmq", command)?);
     Ok(())
 }
@@ -360,12 +377,12 @@ fn run_rabbitmq(layout: &Layout, server: &mut Server, earlier_starts: u16) -> Re
 fn spawn_detached(layout: &Layout, name: &str, command: Command) -> Result<Process> {
     let mut command = tokio::process::Command::from(command);
     let what = format!("cannot start {name}");
-    let log = open_log(&layout.log(name)).map_err(|error| failed(&what, &error))?;
-    let stderr_log = log.try_clone().map_err(|error| failed(&what, &error))?;
+    let log = open_log(&layout.log_file(name)).map_err(|error| failure(&what, &error))?;
+    let stderr_log = log.try_clone().map_err(|error| failure(&what, &error))?;
     let child = command.stdin(Stdio::null()).stdout(log).stderr(stderr_log).process_group(0).spawn();
-    let child = child.map_err(|error| failed(&what, &error))?;
+    let child = child.map_err(|error| failure(&what, &error))?;
     let process = child.id().and_then(Process::find);
-    process.ok_or_else(|| Failure::new(Exit::Generic, what).cause(log_tail(&layout.log(name))))
+    process.ok_or_else(|| Failure::new(Exit::Generic, what).cause(summarize_log(&layout.log_file(name))))
 }
 
 #[cfg(test)]
@@ -389,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_private_and_read_back() {
+    fn servers_json_is_private_and_can_be_read_back() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::at(dir.path());
         assert_eq!(Servers::load(&layout).unwrap(), Servers::default());

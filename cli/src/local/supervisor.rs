@@ -1,8 +1,9 @@
-//! The supervisor of the local cluster, which restarts its members (nodes and agents) when they die. `up` starts it as a hidden
-//! subcommand and leaves it running, and `down` stops it first.
+//! The supervisor of the local cluster, which is a cluster that runs entirely on this machine. The supervisor restarts the
+//! cluster's *members* (its node and host agent processes) when they die. `stratavore up` starts the supervisor as a hidden
+//! subcommand and leaves it running. `stratavore down` stops the supervisor before it stops the members.
 //!
-//! The running processes are listed in `processes.json` (the record). So if the supervisor is killed, the members keep running,
-//! and the next `up` starts a new supervisor that adopts them.
+//! The members and their processes are listed in the file `processes.json`, which is called the *record*. If the supervisor is
+//! killed, the members keep running. The next `up` starts a new supervisor, which finds them in the record and adopts them.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -20,7 +21,7 @@ use super::Layout;
 use super::child::{self, LogFormat};
 use super::process::Process;
 use super::programs::Programs;
-use super::record::{Member, Record};
+use super::record::{LocalClusterRecord, Member};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
@@ -33,8 +34,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// A member that ran for this long has started successfully, so its backoff is reset.
 const STABLE_RUN_TIME: Duration = Duration::from_secs(20);
 
-/// The exit code of an agent whose host was removed.
-const AGENT_REMOVED: i32 = 20;
+/// The exit code of a host agent whose host was removed from the cluster.
+const HOST_REMOVED_EXIT_CODE: i32 = 20;
 
 /// Runs the supervisor until a signal ends it. `state_dir` is the directory that holds the local cluster.
 ///
@@ -51,13 +52,14 @@ pub(crate) async fn run(state_dir: &std::path::Path) -> Result<ExitCode> {
 /// The exponential backoff between restarts of a member.
 #[derive(Debug, Default)]
 struct Backoff {
+    /// How often the member has died since its last stable run.
     deaths: u32,
 }
 
 impl Backoff {
-    /// Returns the pause before the next start, for a member that died after running for `ran`.
-    fn next_pause(&mut self, ran: Duration) -> Duration {
-        self.deaths = if ran >= STABLE_RUN_TIME { 0 } else { self.deaths };
+    /// Returns the pause before the next start, for a member that died after running for `run_time`.
+    fn next_pause(&mut self, run_time: Duration) -> Duration {
+        self.deaths = if run_time >= STABLE_RUN_TIME { 0 } else { self.deaths };
         let pause = PAUSE_MIN.saturating_mul(1 << self.deaths.min(16));
         self.deaths += 1;
         pause.min(PAUSE_MAX)
@@ -69,8 +71,8 @@ impl Backoff {
 struct MemberState {
     backoff: Backoff,
     /// When the member was started or adopted. It is `None` while the member does not run.
-    started: Option<Instant>,
-    /// When to start the member. It is `None` while the member runs or must not be started.
+    running_since: Option<Instant>,
+    /// When to start the member next. It is `None` while the member runs, and while starting it is not allowed.
     start_at: Option<TokioInstant>,
 }
 
@@ -78,8 +80,9 @@ struct MemberState {
 pub(crate) struct Supervisor {
     /// The paths of the local cluster's files.
     layout: Layout,
+    /// The paths of the node and host agent executables.
     programs: Programs,
-    record: Record,
+    record: LocalClusterRecord,
     log_format: LogFormat,
     states: BTreeMap<String, MemberState>,
     /// One future for each running member. It yields the member's name when its process ends.
@@ -93,13 +96,13 @@ impl std::fmt::Debug for Supervisor {
 }
 
 impl Supervisor {
-    /// Loads the record.
+    /// Creates a supervisor for the members in the record.
     ///
     /// # Errors
-    /// Fails when there is no record, or when the node or agent program is missing.
+    /// Fails when there is no record, or when `stratavored` or `stratavore-agent` cannot be found.
     pub(crate) fn new(layout: Layout, log_format: LogFormat) -> Result<Self> {
         let programs = Programs::find()?;
-        let Some(record) = Record::load(&layout)? else {
+        let Some(record) = LocalClusterRecord::load(&layout)? else {
             return Err(
                 Failure::new(Exit::NotFound, "there is no local cluster to supervise").next("stratavore up")
             );
@@ -120,59 +123,63 @@ impl Supervisor {
     /// Fails when the record cannot be written.
     pub(crate) async fn supervise(&mut self) -> Result<ExitCode> {
         let mut wakeups = signal(SignalKind::user_defined1())?;
-        self.record.supervisor = Process::own();
+        self.record.supervisor = Process::current();
         self.adopt_or_schedule();
-        self.save()?;
+        self.save_record()?;
         loop {
             let next_start = self.states.values().filter_map(|state| state.start_at).min();
             tokio::select! {
                 Some(name) = self.exits.next(), if !self.exits.is_empty() => self.handle_exit(&name),
                 () = sleep_until(next_start.unwrap_or_else(TokioInstant::now)), if next_start.is_some() => {
-                    self.start_due();
+                    self.start_due_members();
                 }
                 _ = wakeups.recv() => {
-                    // `up` sends SIGUSR1 while a user is waiting, so start the members now and reset their backoff.
+                    // Commands such as `up` send SIGUSR1. A user is waiting for them, so reset the backoff and start the members
+                    // now.
                     self.adopt_or_schedule();
-                    self.start_due();
+                    self.start_due_members();
                 }
             }
-            self.save()?;
+            self.save_record()?;
         }
     }
 
-    /// Adopts the members that are running, and schedules an immediate start for the others that have joined the cluster.
+    /// Adopts the members that are running, and schedules an immediate start for each other member that is allowed to start.
     fn adopt_or_schedule(&mut self) {
         let members: Vec<Member> = self.record.members().cloned().collect();
-        // `down` leaves this marker if no node could record that it stopped the runners. No agent may start until `up` has reported
-        // that, because restart policies would bring those runners back.
+        // `down` stops the *runners*, the commands that the cluster runs for the user, and reports that to a node. If no node is
+        // running, `down` creates this marker file, and the next `up` makes the report. Host agents must not start before then:
+        // the cluster would not know that the runners were stopped on purpose, and would restart them.
         let has_unreported_stop = self.layout.unreported_stop_marker().exists();
         for member in members {
-            let running = self.states.get(&member.name).is_some_and(|state| state.started.is_some());
-            if running {
+            let is_supervised =
+                self.states.get(&member.name).is_some_and(|state| state.running_since.is_some());
+            if is_supervised {
                 continue;
             }
-            // Only nodes have ports; a member without them is an agent.
-            let may_start = match member.ports {
+            // Only nodes have ports; a member without them is a host agent. A member can start only after its one-time setup
+            // (its `init` or `join` command) has finished.
+            let is_ready_to_start = match member.ports {
                 Some(_) => self.layout.is_initialised(&member.name),
                 None => self.layout.has_joined(&member.name) && !has_unreported_stop,
             };
             let state = self.states.entry(member.name.clone()).or_default();
             state.backoff = Backoff::default();
-            match member.alive() {
+            match member.running_process() {
                 Some(process) => {
-                    state.started = Some(Instant::now());
+                    state.running_since = Some(Instant::now());
                     let name = member.name;
                     self.exits.push(Box::pin(async move {
-                        process.ended().await.ok();
+                        process.wait_for_exit().await.ok();
                         name
                     }));
                 }
-                None => state.start_at = (may_start && !member.is_removed()).then(TokioInstant::now),
+                None => state.start_at = (is_ready_to_start && !member.is_removed()).then(TokioInstant::now),
             }
         }
     }
 
-    fn start_due(&mut self) {
+    fn start_due_members(&mut self) {
         let now = TokioInstant::now();
         let due = self.states.iter().filter(|(_, state)| state.start_at.is_some_and(|at| at <= now));
         let due: Vec<String> = due.map(|(name, _)| name.clone()).collect();
@@ -191,7 +198,7 @@ impl Supervisor {
             Ok(child) => {
                 member.process = child.id().and_then(Process::find);
                 member.restarts += u32::from(is_restart);
-                state.started = Some(Instant::now());
+                state.running_since = Some(Instant::now());
                 self.exits.push(Box::pin(wait_for_exit(member.clone(), child)));
             }
             Err(error) => {
@@ -203,18 +210,18 @@ impl Supervisor {
 
     fn handle_exit(&mut self, name: &str) {
         let Some(state) = self.states.get_mut(name) else { return };
-        let ran = state.started.take().map_or(Duration::ZERO, |started| started.elapsed());
+        let run_time = state.running_since.take().map_or(Duration::ZERO, |since| since.elapsed());
         if self.record.members().any(|member| member.name == name && member.is_removed()) {
             return view::print_message(&format!(
                 "{name} was removed from the cluster and is not started again"
             ));
         }
-        let pause = state.backoff.next_pause(ran);
+        let pause = state.backoff.next_pause(run_time);
         state.start_at = Some(TokioInstant::now() + pause);
         view::print_message(&format!("{name} has ended; restarting it in {pause:?}"));
     }
 
-    fn save(&self) -> Result<()> {
+    fn save_record(&self) -> Result<()> {
         self.record.save(&self.layout).map_err(|error| {
             Failure::new(Exit::Generic, "cannot write processes.json")
                 .cause(error.to_string())
@@ -223,29 +230,30 @@ impl Supervisor {
     }
 }
 
-/// Waits for a child to end, reaps it, and returns the member's name. For an agent whose host was removed, it writes the marker
-/// that prevents a restart.
+/// Waits for a child to end, reaps it, and returns the member's name. If the child was a host agent whose host was removed, this
+/// also writes the marker file that `Member::is_removed` checks, so that the host agent is not restarted.
 async fn wait_for_exit(member: Member, mut child: Child) -> String {
     let name = member.name.clone();
     match child.wait().await {
         Ok(status)
-            if status.code() == Some(AGENT_REMOVED) && std::fs::write(member.removed_mark(), "").is_ok() => {}
+            if status.code() == Some(HOST_REMOVED_EXIT_CODE)
+                && std::fs::write(member.removal_marker_path(), "").is_ok() => {}
         Ok(status) => view::print_message(&format!("{name}: {status}")),
-        Err(error) => view::print_message(&format!("{name} cannot be waited for: {error}")),
+        Err(error) => view::print_message(&format!("cannot wait for {name} to exit: {error}")),
     }
     name
 }
 
-/// Signals the supervisor, if one is running, to start the members that may be started now.
+/// Signals the supervisor, if one is running, to immediately start all members that are allowed to start.
 ///
 /// # Errors
-/// Fails when the supervisor belongs to another user.
+/// Fails when the supervisor belongs to another Unix user.
 pub(super) fn wake_supervisor(layout: &Layout) -> Result<()> {
-    let supervisor = Record::load(layout)?.and_then(|record| record.live_supervisor());
-    supervisor.map_or(Ok(()), wake)
+    let supervisor = LocalClusterRecord::load(layout)?.and_then(|record| record.live_supervisor());
+    supervisor.map_or(Ok(()), send_wake_signal)
 }
 
-pub(super) fn wake(supervisor: Process) -> Result<()> {
+pub(super) fn send_wake_signal(supervisor: Process) -> Result<()> {
     supervisor.signal(Signal::USR1).map_err(|error| {
         Failure::new(Exit::Permission, "cannot reach the supervisor of the local cluster")
             .cause(error.to_string())

@@ -1,14 +1,16 @@
-//! Reads a session's conversation and checkpoints from the cluster's session store. A checkpoint is a snapshot of the session's files,
-//! and a turn is one message with all the work that follows from it.
+//! Reads a session's conversation and checkpoints from the cluster's session store. A *session* is one conversation with a coding
+//! agent, together with the files that it works on. A *checkpoint* is a snapshot of those files. A *turn* is one message from the
+//! user and all the work that the coding agent does in response.
 //!
-//! The store keeps a session as a journal of records, with one part for each start of the session (an epoch). A `Point` is a position in
-//! that journal, and a `Mark` is the record of a checkpoint.
+//! A session can be started several times, for example when it is resumed on another host. Each start begins a new *epoch*. The
+//! store keeps one *journal*, a sequence of records, for each epoch. A [`Point`] is a position in these journals: an epoch and a
+//! byte offset.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use stratavore_journal::conversation::{self, Records, is_of_turn};
-use stratavore_journal::{Mark, Point, Record};
+use stratavore_journal::conversation::{self, Records, covers_turn};
+use stratavore_journal::{CheckpointRecord, Point, Record};
 use stratavore_proto::v1::Session;
 use stratavore_proto::v1::tunnel_open::Purpose;
 
@@ -26,94 +28,111 @@ pub(crate) struct TranscriptMessage {
     pub(crate) text: String,
 }
 
-/// The content of a range of the journal.
+/// The content of a range of a session's records.
 #[derive(Debug, Default)]
 pub(crate) struct Content {
+    /// The position at which the range ends.
     pub(crate) end: Point,
     pub(crate) messages: Vec<TranscriptMessage>,
     /// The checkpoints, each with the journal position after its record.
-    pub(crate) checkpoints: Vec<(Point, Mark)>,
-    /// The agent program's own transcript files by name, if the caller asked for them.
-    pub(crate) files: BTreeMap<String, String>,
+    pub(crate) checkpoints: Vec<(Point, CheckpointRecord)>,
+    /// The coding agent's own transcript files by name, if the caller asked for them.
+    pub(crate) transcript_files: BTreeMap<String, String>,
 }
 
-/// Reads the whole session as it is stored now. `with_files` includes the agent program's transcript files.
-pub(crate) async fn read(app: &App, session: &Session, with_files: bool) -> Result<Content> {
+/// Reads the whole session as it is stored now. `with_transcript_files` says whether to fill [`Content::transcript_files`].
+pub(crate) async fn read_current(
+    app: &App,
+    session: &Session,
+    with_transcript_files: bool,
+) -> Result<Content> {
     let store = Store::new(app, "read the session");
-    // There is one end for each epoch, oldest first. The last one is the end of the conversation.
-    let end = conversation::ends(&store, &session.id).await?.pop();
+    // The journals are listed oldest first, so the end of the last one is the end of the conversation.
+    let end = conversation::journal_ends(&store, &session.id).await?.pop();
     collect_records(
         &store,
         Records::until(&store, &session.id, end).await?,
         end.unwrap_or_default(),
-        with_files,
+        with_transcript_files,
     )
     .await
 }
 
-/// Like [`read`], but first asks the session's host to checkpoint the current files. If the host cannot, the user is told how old the
-/// newest checkpoint is.
-pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -> Result<Content> {
-    // A `found` session exists only in the store. `closed` means that the host has stored all that it will.
-    let host_has_files =
-        !matches!(session.state.as_str(), "lost" | "pending" | "found") && !super::summary(session).closed;
+/// Like [`read_current`], but first asks the session's host to take a checkpoint of the current files. If the host cannot, the
+/// user is told how old the newest checkpoint is.
+pub(crate) async fn checkpoint_and_read(
+    app: &App,
+    session: &Session,
+    with_transcript_files: bool,
+) -> Result<Content> {
+    // A "lost" session's host no longer reports it, a "pending" session waits for a host, and a "found" session exists only in
+    // the store. `closed` means that the session has ended and its host has finished saving it.
+    let host_has_files = !matches!(session.state.as_str(), "lost" | "pending" | "found")
+        && !super::latest_report(session).closed;
     let checkpoint_error = if host_has_files && !session.host.is_empty() {
+        // The host ignores the `true`. It is there only because a protobuf `oneof` variant must carry a value.
         tunnel::run_on_host(app, session, Purpose::Checkpoint(true)).await.err()
     } else {
         None
     };
-    let content = read(app, session, with_files).await?;
-    if let Some((_, mark)) =
+    let content = read_current(app, session, with_transcript_files).await?;
+    if let Some((_, checkpoint)) =
         content.checkpoints.last().filter(|_| checkpoint_error.is_some() || session.state == "lost")
     {
-        let (age, turn) = (view::time::age(mark.at_ms.try_into().unwrap_or(0)), mark.turn);
+        let (age, turn) = (view::time::format_age(checkpoint.at_ms.try_into().unwrap_or(0)), checkpoint.turn);
         view::print_message(&format!(
-            "its host cannot store the current files: these are {age} old, from after turn {turn}"
+            "the session's host cannot store the current files, so the files from after turn {turn} are used; they are {age} old"
         ));
     }
     Ok(content)
 }
 
-/// Reads the late content: records that a disconnected host wrote after the session had already been resumed elsewhere. They are kept,
-/// but are not part of the conversation (rule S2 in docs/protocol.md).
+/// Reads the *late* content, which consists of the records that a disconnected host wrote after the session had already been
+/// resumed elsewhere. These records are kept, but are not part of the conversation (rule S2 in docs/protocol.md). The result has
+/// one item for each epoch with late content.
 pub(crate) async fn read_late(app: &App, session: &Session) -> Result<Vec<Content>> {
     let store = Store::new(app, "read the session");
-    let ends = conversation::ends(&store, &session.id).await?;
+    let ends = conversation::journal_ends(&store, &session.id).await?;
     let parts = conversation::parts(&store, &session.id, ends.last().copied()).await?;
-    let mut all = Vec::new();
+    let mut late_contents = Vec::new();
     for end in ends {
-        // `parts` says how much of each epoch belongs to the conversation. The rest of the epoch is late.
-        let resume_offset = parts.iter().find(|part| part.epoch == end.epoch).map_or(0, |part| part.offset);
-        all.push(
-            collect_records(&store, Records::of(&session.id, vec![end]).skipping(resume_offset), end, false)
-                .await?,
+        // `parts` says up to which offset each journal belongs to the conversation. The rest of the journal is late.
+        let late_start = parts.iter().find(|part| part.epoch == end.epoch).map_or(0, |part| part.offset);
+        late_contents.push(
+            collect_records(
+                &store,
+                Records::from_parts(&session.id, vec![end]).skipping(late_start),
+                end,
+                false,
+            )
+            .await?,
         );
     }
-    all.retain(|content| !content.messages.is_empty() || !content.checkpoints.is_empty());
-    Ok(all)
+    late_contents.retain(|content| !content.messages.is_empty() || !content.checkpoints.is_empty());
+    Ok(late_contents)
 }
 
-/// Reads the session as it was at a position, which may be within late content.
+/// Reads the session as it was at the position `end`, which can also lie within late content.
 pub(crate) async fn read_until(app: &App, session: &Session, end: Point) -> Result<Content> {
     let store = Store::new(app, "read the session");
     collect_records(&store, Records::until(&store, &session.id, Some(end)).await?, end, false).await
 }
 
-/// Reads all of `records`, which end at `end`. `with_files` includes the agent program's transcript files.
+/// Reads all of `records`, which end at `end`. `with_transcript_files` says whether to fill [`Content::transcript_files`].
 async fn collect_records(
     store: &Store<'_>,
     mut records: Records,
     end: Point,
-    with_files: bool,
+    with_transcript_files: bool,
 ) -> Result<Content> {
     let (mut content, mut turn) = (Content { end, ..Content::default() }, 1);
     while let Some(record) = records.next(store).await? {
         match record {
             Record::Said { role, text } => content.messages.push(TranscriptMessage { turn, role, text }),
             Record::Turn(ended_turn) => turn = ended_turn.saturating_add(1),
-            Record::Checkpoint(mark) => content.checkpoints.push((records.place(), *mark)),
-            Record::Line { file, text, .. } if with_files => {
-                content.files.entry(file).or_default().extend([&text, "\n"])
+            Record::Checkpoint(checkpoint) => content.checkpoints.push((records.position(), *checkpoint)),
+            Record::Line { file, text, .. } if with_transcript_files => {
+                content.transcript_files.entry(file).or_default().extend([&text, "\n"])
             }
             _ => {}
         }
@@ -122,29 +141,38 @@ async fn collect_records(
 }
 
 impl Content {
-    /// Returns the checkpoint at the end of a turn, where turn 0 is the start of the session. Without a turn it returns the newest
-    /// checkpoint.
-    pub(crate) fn checkpoint_of_turn(&self, session: &Session, turn: Option<u32>) -> Result<&Mark> {
-        let mut marks = self.checkpoints.iter().map(|(_, mark)| mark);
-        let found = match turn {
-            Some(turn) => marks.find(|mark| is_of_turn(mark, turn)),
-            None => marks.next_back(),
+    /// Returns the checkpoint taken at the end of `turn`, or the next one if that turn has none. Turn 0 is the start of the
+    /// session. If `turn` is `None`, returns the newest checkpoint.
+    pub(crate) fn checkpoint_of_turn(
+        &self,
+        session: &Session,
+        turn: Option<u32>,
+    ) -> Result<&CheckpointRecord> {
+        let mut checkpoints = self.checkpoints.iter().map(|(_, checkpoint)| checkpoint);
+        let selected = match turn {
+            Some(turn) => checkpoints.find(|checkpoint| covers_turn(checkpoint, turn)),
+            None => checkpoints.next_back(),
         };
-        if let Some((mark, turn)) = found.zip(turn).filter(|(mark, turn)| mark.turn != *turn && *turn > 0) {
+        if let Some((checkpoint, turn)) =
+            selected.zip(turn).filter(|(checkpoint, turn)| checkpoint.turn != *turn && *turn > 0)
+        {
             view::print_message(&format!(
                 "turn {turn} has no checkpoint of its own: these are the files after turn {}",
-                mark.turn
+                checkpoint.turn
             ));
         }
-        found.ok_or_else(|| {
-            let (of_turn, summary) =
-                (turn.map(|turn| format!(" of turn {turn}")).unwrap_or_default(), super::summary(session));
+        selected.ok_or_else(|| {
+            let (turn_suffix, summary) = (
+                turn.map(|turn| format!(" of turn {turn}")).unwrap_or_default(),
+                super::latest_report(session),
+            );
+            // `problem` is the host's reason why the session cannot be stored at the moment.
             let cause = if summary.problem.is_empty() {
-                format!("it has {} turns and is {}", summary.turns, session.state)
+                format!("it has {} turns, and its state is {}", summary.turns, session.state)
             } else {
                 summary.problem
             };
-            Failure::new(Exit::NotFound, format!("session {} has no checkpoint{of_turn}", session.name))
+            Failure::new(Exit::NotFound, format!("session {} has no checkpoint{turn_suffix}", session.name))
                 .cause(cause)
                 .next(format!("stratavore sessions show {}", session.name))
         })

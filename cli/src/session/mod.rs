@@ -1,5 +1,9 @@
-//! Code that the session commands share. This file reads sessions from the cluster's state. The submodules read a session's stored
-//! content, transfer its files, and connect to its host.
+//! Code that the CLI's session commands share. A *session* is one conversation of a coding agent, such as Claude Code, together
+//! with its files. This file reads sessions from the cluster's replicated state. The submodules read a session's stored content,
+//! transfer its files, and connect to its host.
+//!
+//! The nodes keep the content of sessions in the *session store*, apart from the replicated state. A session has the state
+//! `found` if it exists only in that store, for example after an import or a restore.
 
 pub(crate) mod content;
 pub(crate) mod store;
@@ -23,8 +27,7 @@ pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
     Ok(Box::pin(app.client()?.read(&format!("find session {name}"), call)).await?.session.unwrap_or_default())
 }
 
-/// Like [`get`], but if the session's state is `found`, this also registers it with the cluster. Such a session exists only as files in
-/// the session store, for example after an import or a restore.
+/// Like [`get`], but also *adopts* a session whose state is `found`, which adds the session to the replicated state.
 pub(crate) async fn get_or_adopt(app: &App, name: &str) -> Result<Session> {
     let session = get(app, name).await?;
     if session.state != "found" {
@@ -41,7 +44,8 @@ pub(crate) async fn get_or_adopt(app: &App, name: &str) -> Result<Session> {
         .unwrap_or_default())
 }
 
-/// Returns all matching sessions, the most recently active first. Also returns how many sessions in the state `found` were left out.
+/// Returns all matching sessions, the most recently active first. Sessions in the state `found` are listed only if the request
+/// asks for them; the second value says how many of them were left out.
 pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<(Vec<Session>, u32)> {
     let mut all: Vec<Session> = Vec::new();
     loop {
@@ -56,26 +60,29 @@ pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<
     }
 }
 
-/// The part of the launch settings that is specific to sessions.
-pub(crate) fn spec(session: &Session) -> SessionSpec {
+/// Returns the session-specific part of the settings with which the session was launched.
+pub(crate) fn session_launch_settings(session: &Session) -> SessionSpec {
     session.spec.as_ref().and_then(|spec| spec.session.clone()).unwrap_or_default()
 }
 
-pub(crate) fn summary(session: &Session) -> SessionSummary {
+/// Returns what the session's host last reported about the session, such as its title and its number of turns.
+pub(crate) fn latest_report(session: &Session) -> SessionSummary {
     session.summary.clone().unwrap_or_default()
 }
 
-/// Which agent program the session runs. An unknown one counts as a plain command.
-pub(crate) fn kind(session: &Session) -> Kind {
-    Kind::parse(&spec(session).agent).unwrap_or(Kind::Command)
+/// Returns which coding agent the session runs. If the name is not recognized, the result is `Kind::Command`, which stands for a
+/// program that is not a coding agent.
+pub(crate) fn coding_agent_kind(session: &Session) -> Kind {
+    Kind::parse(&session_launch_settings(session).agent).unwrap_or(Kind::Command)
 }
 
-/// Returns a function that converts a local error into the failure "cannot WHAT", with the error as its cause.
-pub(crate) fn cannot<E: std::fmt::Display>(what: impl std::fmt::Display) -> impl Fn(E) -> Failure {
-    move |error| Failure::new(Exit::Generic, format!("cannot {what}")).cause(error.to_string())
+/// Returns a function for `map_err`. It converts an error into a [`Failure`] with the message "cannot {action}", and with the
+/// error as its cause.
+pub(crate) fn failed_to<E: std::fmt::Display>(action: impl std::fmt::Display) -> impl Fn(E) -> Failure {
+    move |error| Failure::new(Exit::Generic, format!("cannot {action}")).cause(error.to_string())
 }
 
 /// Reads an environment variable. An empty value counts as unset.
-pub(crate) fn variable(name: &str) -> Option<String> {
+pub(crate) fn env_variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

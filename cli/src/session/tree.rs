@@ -1,24 +1,25 @@
-//! Transfers a session's files (its tree) between this machine and the cluster's session store. The files travel as checkpoints, which
-//! are snapshots of the tree. On this machine, their data passes through a *vault*, a store in a temporary directory.
+//! Transfers the working files of a coding-agent session (its *tree*) between this machine and the *store*, where the cluster
+//! keeps its sessions. The files travel as *checkpoints*, which are snapshots of the tree. On this machine, their data passes
+//! through a *vault*, a directory that holds the Git objects of checkpoints.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use stratavore_checkpoint::{Checkpoint, Progress, Take, Vault};
+use stratavore_checkpoint::{Checkpoint, CheckpointRequest, Progress, Vault};
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_journal::trees::Trees;
-use stratavore_journal::{Mark, Why};
+use stratavore_journal::{CheckpointReason, CheckpointRecord};
 use stratavore_proto::v1::Session;
 use tempfile::TempDir;
 
-use super::cannot;
+use super::failed_to;
 use super::store::Store;
 use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{filter, view};
 
-/// A temporary vault, which is deleted when this is dropped.
+/// A vault in a temporary directory. The directory is deleted on drop.
 #[derive(Debug)]
 pub(crate) struct TempVault {
     dir: TempDir,
@@ -27,22 +28,27 @@ pub(crate) struct TempVault {
 
 impl TempVault {
     pub(crate) fn new() -> Result<Self> {
-        let dir = TempDir::with_prefix("stratavore-").map_err(cannot("make a temporary directory"))?;
-        Ok(Self { vault: Vault::open(dir.path()).map_err(cannot("keep checkpoints on this machine"))?, dir })
+        let dir = TempDir::with_prefix("stratavore-").map_err(failed_to("make a temporary directory"))?;
+        Ok(Self {
+            vault: Vault::open(dir.path()).map_err(failed_to("keep checkpoints on this machine"))?,
+            dir,
+        })
     }
 
-    /// Fetches the missing parts of a checkpoint.
+    /// Downloads those Git pack files of a checkpoint that the vault does not have yet.
     pub(crate) async fn fetch(&self, app: &App, session: &Session, checkpoint: &Checkpoint) -> Result<()> {
-        // `Trees` transfers the checkpoints that the store keeps under `scope`.
+        // `Trees` locates the session's checkpoints in the store, and transfers them.
         let trees = Trees { scope: &session.id, project: &session.project };
-        trees.fetch(&Store::new(app, "fetch the files"), &self.vault, &self.vault.missing(checkpoint)).await
+        trees
+            .fetch(&Store::new(app, "fetch the files"), &self.vault, &self.vault.missing_packs(checkpoint))
+            .await
     }
 
-    /// Runs `work` on the vault in a blocking thread, so that Ctrl-C and the connection are still handled. `doing` names the operation in
-    /// errors.
+    /// Runs `work` on the vault in a blocking thread, so that the async runtime can still handle Ctrl-C and the connection to the
+    /// cluster. `action` names the operation in error messages.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
-        doing: &str,
+        action: &str,
         work: impl FnOnce(&Vault, Progress<'_>) -> stratavore_checkpoint::Result<T> + Send + 'static,
     ) -> Result<T> {
         let dir = self.dir.path().to_owned();
@@ -52,71 +58,87 @@ impl TempVault {
             work(&Vault::open(&dir)?, &|step| {
                 meter
                     .borrow_mut()
-                    .line(Instant::now(), step.what, Unit::Files, step.done, step.total)
+                    .line_if_due(Instant::now(), step.what, Unit::Files, step.done, step.total)
                     .inspect(|line| view::print_message(line));
             })
         });
-        task.await.map_err(cannot(doing))?.map_err(cannot(doing))
+        task.await.map_err(failed_to(action))?.map_err(failed_to(action))
     }
 }
 
-/// Checks that a directory may be uploaded, and returns its canonical path.
-pub(crate) fn uploadable_directory(typed: &Path) -> Result<PathBuf> {
-    let refused = |why: String| {
-        Failure::usage(format!("{} cannot be sent", typed.display()))
-            .cause(why)
+/// Checks that `path` is a directory that is safe to upload, and returns its canonical path.
+pub(crate) fn check_uploadable_directory(path: &Path) -> Result<PathBuf> {
+    let refusal = |reason: String| {
+        Failure::usage(format!("{} cannot be sent", path.display()))
+            .cause(reason)
             .next("name the directory of your project")
     };
-    let canonical = typed.canonicalize().map_err(|error| refused(error.to_string()))?;
+    let canonical = path.canonicalize().map_err(|error| refusal(error.to_string()))?;
     if !canonical.is_dir() {
-        return Err(refused("it is not a directory".into()));
+        return Err(refusal("it is not a directory".into()));
     }
     if std::env::home_dir()
         .and_then(|home| home.canonicalize().ok())
         .is_some_and(|home| home.starts_with(&canonical))
     {
-        return Err(refused("it holds your home directory, with its keys and logins".into()));
+        return Err(refusal(
+            "it contains your home directory, where your keys and credentials are stored".into(),
+        ));
     }
     Ok(canonical)
 }
 
-/// Uploads a local directory, including uncommitted work, as the first checkpoint of a session. Returns the record of that
-/// checkpoint for the session's journal (its log in the store). `turn` is the conversation's turn that the checkpoint belongs to.
-pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) -> Result<Mark> {
-    let (store, scratch) = (Store::new(app, "send the files"), TempVault::new()?);
-    // The packs of Git history that the project already has in the store, so that they are not sent again.
+/// Uploads the local directory `tree`, including uncommitted work, as the first checkpoint of a session. Returns the record that
+/// the caller must add to the session's log in the store. `turn` is the number of turns that the session's conversation has
+/// already had. A turn is one message from the user and the coding agent's work on it.
+pub(crate) async fn upload_first_checkpoint(
+    app: &App,
+    trees: Trees<'_>,
+    tree: PathBuf,
+    turn: u32,
+) -> Result<CheckpointRecord> {
+    let (store, temp) = (Store::new(app, "send the files"), TempVault::new()?);
+    // List the Git history that the store already has for this project, so that it is not sent again.
     let histories = trees.histories(&store).await?;
-    let doing = format!("read {}", tree.display());
+    let action = format!("read {}", tree.display());
     let take_checkpoint = move |vault: &Vault, progress: Progress<'_>| {
         vault.take(
-            &Take {
+            &CheckpointRequest {
                 tree: &tree,
+                // The coding agent's own files are not included.
                 agent_dir: None,
                 agent_files: &[],
+                // There is no earlier checkpoint to build on or to compare with.
                 base: None,
                 last: None,
                 histories: &histories,
+                // There are no known secret values, so no file is left out for containing one.
                 secrets: &[],
             },
             progress,
         )
     };
-    let taken = scratch
-        .run_blocking(&doing, take_checkpoint)
+    let new_checkpoint = temp
+        .run_blocking(&action, take_checkpoint)
         .await?
-        .ok_or_else(|| cannot(&doing)("no checkpoint was produced"))?;
-    trees.send(&store, &scratch.vault, &taken).await?;
-    warn_about_omitted_files(&taken.checkpoint);
-    Ok(Mark { turn, why: Why::Start, at_ms: now_ms(), checkpoint: taken.checkpoint })
+        .ok_or_else(|| failed_to(&action)("no checkpoint was produced"))?;
+    trees.send(&store, &temp.vault, &new_checkpoint).await?;
+    warn_about_omitted_files(&new_checkpoint.checkpoint);
+    Ok(CheckpointRecord {
+        turn,
+        why: CheckpointReason::Start,
+        at_ms: now_ms(),
+        checkpoint: new_checkpoint.checkpoint,
+    })
 }
 
 /// Writes a checkpoint into a new directory.
 pub(crate) async fn restore(app: &App, session: &Session, checkpoint: Checkpoint, dir: &Path) -> Result<()> {
-    let (scratch, doing) = (TempVault::new()?, format!("write {}", dir.display()));
-    let dir = std::path::absolute(dir).map_err(cannot(&doing))?;
-    scratch.fetch(app, session, &checkpoint).await?;
+    let (temp, action) = (TempVault::new()?, format!("write {}", dir.display()));
+    let dir = std::path::absolute(dir).map_err(failed_to(&action))?;
+    temp.fetch(app, session, &checkpoint).await?;
     warn_about_omitted_files(&checkpoint);
-    scratch.run_blocking(&doing, move |vault, progress| vault.restore(&checkpoint, &dir, progress)).await
+    temp.run_blocking(&action, move |vault, progress| vault.restore(&checkpoint, &dir, progress)).await
 }
 
 /// Tells the user which files the checkpoint does not contain.

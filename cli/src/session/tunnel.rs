@@ -1,6 +1,9 @@
-//! A stream through a node to the host of a session. Commands use it to run a program in the session's directory, to connect to a port,
-//! or to have the host save or rewind the session's files. A broken stream is not reopened, because the operation may already have
-//! happened.
+//! A *tunnel* is a gRPC stream through a cluster node to the host on which a session runs. A *session* is one conversation of a
+//! coding agent, such as Claude Code, with its working directory.
+//!
+//! CLI commands use a tunnel to run a program in that directory, to connect to a port, to save the session's files as a
+//! checkpoint, or to rewind the files to an earlier checkpoint. A broken tunnel is not reopened, because the operation might
+//! already have happened. A tunnel reuses the `Attach…` messages, which were defined for attaching to a terminal.
 
 use stratavore_proto::v1::attach_request::Message as InputMessage;
 use stratavore_proto::v1::tunnel_open::Purpose;
@@ -28,9 +31,9 @@ pub(crate) struct TunnelSender(mpsc::Sender<TunnelRequest>);
 #[derive(Debug)]
 pub(crate) struct TunnelReceiver {
     stream: Box<Streaming<AttachResponse>>,
-    /// The operation as it appears in errors.
-    doing: String,
-    /// The exit status. It is valid once [`Self::next`] has returned `None`.
+    /// What the tunnel is for. It completes the error message "cannot …".
+    operation: String,
+    /// The exit status of the operation. It is valid once [`Self::next`] has returned `None`.
     pub(crate) exit: v1::Exit,
 }
 
@@ -41,26 +44,27 @@ pub(crate) async fn open(
     purpose: Purpose,
 ) -> Result<(TunnelSender, TunnelReceiver)> {
     let verb = match purpose {
-        Purpose::Exec(_) => "run a command beside",
+        Purpose::Exec(_) => "run a command in the directory of",
         Purpose::Port(_) => "connect to",
-        Purpose::Checkpoint(_) => "store",
+        Purpose::Checkpoint(_) => "save a checkpoint of",
         Purpose::Rewind(_) => "rewind",
     };
-    let doing = format!("{verb} session {}", session.name);
-    let open =
+    let operation = format!("{verb} session {}", session.name);
+    let open_message =
         tunnel_request::Message::Open(TunnelOpen { session_id: session.id.clone(), purpose: Some(purpose) });
     let call = async |channel| {
         let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
         // The queue is new and empty, so this cannot fail.
-        sender.try_send(TunnelRequest { message: Some(open.clone()) }).ok();
+        sender.try_send(TunnelRequest { message: Some(open_message.clone()) }).ok();
         Ok(client::sessions(channel)
             .tunnel(ReceiverStream::new(requests))
             .await?
             .map(|stream| (sender, Box::new(stream))))
     };
-    // `read` makes the call, and retries it on other nodes if necessary.
-    let (sender, stream) = Box::pin(app.client()?.read(&doing, call)).await?;
-    Ok((TunnelSender(sender), TunnelReceiver { stream, doing, exit: v1::Exit::default() }))
+    // `read` is the client's method for calls that are safe to retry. It tries other nodes if necessary, but only until the
+    // stream is open.
+    let (sender, stream) = Box::pin(app.client()?.read(&operation, call)).await?;
+    Ok((TunnelSender(sender), TunnelReceiver { stream, operation, exit: v1::Exit::default() }))
 }
 
 /// Asks the host for an operation without input or output, and waits until it is done.
@@ -77,15 +81,16 @@ impl TunnelSender {
         self.0.send(TunnelRequest { message }).await.ok();
     }
 
-    /// Sends everything that `from` yields, followed by the end of input. It calls `on_chunk` with the size of each chunk.
+    /// Sends everything that it reads from `reader`, and then signals the end of the input. Calls `on_chunk` with the size of
+    /// each chunk.
     pub(crate) async fn send_all(
         &self,
-        mut from: impl AsyncRead + Unpin,
+        mut reader: impl AsyncRead + Unpin,
         mut on_chunk: impl FnMut(usize),
     ) -> std::io::Result<()> {
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-            if from.read_buf(&mut chunk).await? == 0 || self.0.is_closed() {
+            if reader.read_buf(&mut chunk).await? == 0 || self.0.is_closed() {
                 self.send(InputMessage::CloseInput(true)).await;
                 return Ok(());
             }
@@ -100,9 +105,9 @@ impl TunnelReceiver {
     pub(crate) async fn next(&mut self) -> Result<Option<AttachOutput>> {
         loop {
             let message = self.stream.message().await.and_then(|message| {
-                message.ok_or_else(|| Status::unavailable("the connection to its host has ended"))
+                message.ok_or_else(|| Status::unavailable("the connection to the session's host has ended"))
             });
-            match message.map_err(|status| Failure::from_status(&status, &self.doing))?.message {
+            match message.map_err(|status| Failure::from_status(&status, &self.operation))?.message {
                 Some(attach_response::Message::Output(output)) => return Ok(Some(output)),
                 Some(attach_response::Message::Exit(ended)) => {
                     self.exit = ended.exit.unwrap_or_default();

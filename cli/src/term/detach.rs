@@ -1,8 +1,9 @@
-//! Finds the detach keys in the input of `stratavore attach`, and separates them from the bytes to forward to the runner. The first
-//! detach key is called the prefix. The prefix followed by a digit answers an agent's question, if one is shown.
+//! Finds the detach keys in the input of `stratavore attach`, and separates them from the bytes to forward to the remote program.
+//! The first detach key is called the *prefix*. While a question from a coding agent (such as Claude Code) is shown, the prefix
+//! followed by a digit selects an answer.
 //!
-//! A program may switch the user's terminal to a keyboard protocol that reports Ctrl-] as an escape sequence (kitty's `CSI 93;5u`,
-//! xterm's `CSI 27;5;93~`). These sequences count as the same key.
+//! The remote program can switch the user's terminal to a keyboard protocol that reports Ctrl-] as an escape sequence (kitty's
+//! `CSI 93;5u`, xterm's `CSI 27;5;93~`). These sequences also count as Ctrl-].
 
 use crate::keys;
 
@@ -12,11 +13,12 @@ pub(crate) const DEFAULT_KEYS: &str = "ctrl-],d";
 /// The longest escape sequence that is parsed as one key.
 const SEQUENCE_BYTES_MAX: usize = 24;
 
-/// Modifier bits in the keyboard protocols. Caps Lock and Num Lock are ignored.
+/// The modifier bit for Ctrl in the keyboard protocols.
 const MODIFIER_CONTROL: u32 = 4;
+/// The modifier bits for Caps Lock and Num Lock, which are ignored.
 const MODIFIER_LOCKS: u32 = 64 | 128;
 
-/// The markers of a bracketed paste. A terminal sends them only if the program has enabled that mode.
+/// The markers of a bracketed paste. A terminal sends them only if the remote program has enabled that mode.
 const PASTE_START: [u8; 6] = *b"\x1b[200~";
 const PASTE_END: [u8; 6] = *b"\x1b[201~";
 
@@ -30,21 +32,21 @@ pub(crate) struct DetachParser {
     /// The bytes of the matched keys. They are forwarded if the remaining detach keys do not follow.
     held: Vec<u8>,
     /// The last six bytes, kept because a paste marker may be split between two reads.
-    recent: [u8; 6],
+    recent_bytes: [u8; 6],
     /// Whether the input is inside a bracketed paste, where detach keys have no effect.
     pasting: bool,
-    /// The digits from 1 to this number select an answer when they follow the prefix.
-    digits: u8,
+    /// The number of answers to choose from. After the prefix, the digits from 1 to this number select an answer.
+    answer_count: u8,
     /// The index of the answer that the user has selected.
-    digit: Option<u8>,
+    selected_answer: Option<u8>,
 }
 
 /// The result of parsing typed bytes.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Typed {
-    /// The bytes to send to the runner.
+pub(crate) struct ParsedInput {
+    /// The bytes to send to the remote program.
     pub(crate) forward: Vec<u8>,
-    /// The detach keys were typed; what came after them is dropped.
+    /// Whether the detach keys were typed. Any input after them is dropped.
     pub(crate) detach: bool,
 }
 
@@ -56,7 +58,7 @@ impl DetachParser {
     pub(crate) fn new(keys: &str) -> Result<Self, String> {
         let mut parsed = Vec::new();
         for name in keys.split(',') {
-            match keys::bytes(name.trim())?.as_slice() {
+            match keys::bytes_for_key(name.trim())?.as_slice() {
                 [byte] if byte.is_ascii() && *byte != 0x1b => parsed.push(*byte),
                 _ => return Err(format!("\"{name}\" cannot be a detach key; use a character or ctrl-X")),
             }
@@ -65,15 +67,15 @@ impl DetachParser {
             keys: parsed,
             matched: 0,
             held: Vec::new(),
-            recent: [0; 6],
+            recent_bytes: [0; 6],
             pasting: false,
-            digits: 0,
-            digit: None,
+            answer_count: 0,
+            selected_answer: None,
         })
     }
 
     /// Parses the next chunk of input.
-    pub(crate) fn push(&mut self, typed: &[u8]) -> Typed {
+    pub(crate) fn push(&mut self, typed: &[u8]) -> ParsedInput {
         let mut forward = Vec::with_capacity(typed.len());
         let mut rest = typed;
         while !rest.is_empty() {
@@ -84,34 +86,38 @@ impl DetachParser {
             } else if self.handle_key(bytes, key, &mut forward) {
                 // No timeout has occurred; the call only resets the parser and takes the held bytes.
                 let held = self.on_timeout();
-                // If text follows the detach keys within the same read, no human typed that: it is a paste without markers. A single
-                // extra byte is tolerated as a slip of the finger.
+                // An escape sequence or another prefix does not count as text.
                 let text_follows = rest.first().is_some_and(|next| ![0x1b, self.keys[0]].contains(next));
-                if !text_follows || forward.len() + rest.len() == 1 {
-                    return Typed { forward, detach: true };
+                // If text follows the detach keys within the same read, it was probably pasted without paste markers. A paste
+                // must not detach. But a single extra byte is more likely a key that the user has hit by accident.
+                let has_one_extra_byte = forward.len() + rest.len() == 1;
+                if !text_follows || has_one_extra_byte {
+                    return ParsedInput { forward, detach: true };
                 }
                 forward.extend(held.iter().chain(bytes));
             }
-            self.recent.rotate_left(1);
-            self.recent[5] = bytes[0];
-            self.pasting = self.recent == PASTE_START || (self.pasting && self.recent != PASTE_END);
+            self.recent_bytes.rotate_left(1);
+            self.recent_bytes[5] = bytes[0];
+            self.pasting =
+                self.recent_bytes == PASTE_START || (self.pasting && self.recent_bytes != PASTE_END);
         }
-        Typed { forward, detach: false }
+        ParsedInput { forward, detach: false }
     }
 
-    /// Sets how many digits select an answer. A prefix that is already typed is discarded, because it was not meant for this question.
-    pub(crate) fn offer_digits(&mut self, digits: u8) {
-        (self.digits, self.matched) = (digits, 0);
+    /// Sets the number of answers for a new question. If the prefix has already been typed, it is discarded, because it was not
+    /// meant for this question.
+    pub(crate) fn set_answer_count(&mut self, count: u8) {
+        (self.answer_count, self.matched) = (count, 0);
         self.held.clear();
     }
 
     /// Takes the index of the selected answer, which is 0 for the digit 1.
-    pub(crate) fn take_digit(&mut self) -> Option<u8> {
-        self.digit.take()
+    pub(crate) fn take_selected_answer(&mut self) -> Option<u8> {
+        self.selected_answer.take()
     }
 
     /// Whether [`Self::on_timeout`] would change something.
-    pub(crate) fn is_waiting(&self) -> bool {
+    pub(crate) fn needs_timeout(&self) -> bool {
         self.matched > 0 || self.pasting
     }
 
@@ -140,18 +146,19 @@ impl DetachParser {
             self.held.extend_from_slice(bytes);
             return false;
         }
-        let digit = key.and_then(|key| key.checked_sub(b'1')).filter(|at| *at < self.digits);
-        if self.matched == 1 && digit.is_some() {
-            self.digit = digit;
-            // This discards the prefix.
-            self.offer_digits(self.digits);
+        let answer_index =
+            key.and_then(|key| key.checked_sub(b'1')).filter(|index| *index < self.answer_count);
+        if self.matched == 1 && answer_index.is_some() {
+            self.selected_answer = answer_index;
+            // Setting the same count again discards the prefix.
+            self.set_answer_count(self.answer_count);
             return false;
         }
         let prefix_typed_twice = self.matched == 1 && key == Some(self.keys[0]);
         forward.append(&mut self.held);
         self.matched = 0;
         if prefix_typed_twice {
-            // Typing the prefix twice sends it once, so that the user can still send this key to the program.
+            // Typing the prefix twice sends it once, so that the user can still send this key to the remote program.
             return false;
         }
         if key == Some(self.keys[0]) && self.keys.len() > 1 {
@@ -166,15 +173,17 @@ impl DetachParser {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Key {
-    /// Holds the byte that a terminal without a keyboard protocol would have sent, if that is a single byte.
+    /// Holds the byte that a terminal without a keyboard protocol would have sent for this key, or `None` if no single byte
+    /// stands for it.
     Pressed(Option<u8>),
     Released,
 }
 
-/// Returns the first key in `typed` and its bytes: one byte, or a whole escape sequence of a keyboard protocol.
+/// Returns the bytes of the first key in `typed`, and the key. The bytes are a single byte, or a whole escape sequence of a
+/// keyboard protocol.
 fn next_key(typed: &[u8]) -> (&[u8], Key) {
     if let Some(length) = sequence_length(typed)
-        && let Some(key) = protocol_key(&typed[2..length])
+        && let Some(key) = parse_key_sequence(&typed[2..length])
     {
         return (&typed[..length], key);
     }
@@ -189,16 +198,18 @@ fn sequence_length(typed: &[u8]) -> Option<usize> {
     matches!(body[end], b'u' | b'~').then_some(end + 3)
 }
 
-/// Parses the body of a key sequence: `<code>[:…][;<modifiers>[:<event>]][;…]u` or `27;<modifiers>;<code>~`. Event 3 is a release.
-fn protocol_key(body: &[u8]) -> Option<Key> {
-    let (last, parameters) = body.split_last()?;
+/// Parses the body of a key sequence: `<code>[:…][;<modifiers>[:<event>]][;…]u` or `27;<modifiers>;<code>~`. Event 3 is a
+/// release.
+fn parse_key_sequence(body: &[u8]) -> Option<Key> {
+    let (final_byte, parameters) = body.split_last()?;
     let text = std::str::from_utf8(parameters).ok()?;
     let fields: Vec<Vec<u32>> =
         text.split(';').map(|field| field.split(':').map(|n| n.parse().unwrap_or(0)).collect()).collect();
-    let at = |field: usize, sub: usize| fields.get(field).and_then(|f| f.get(sub)).copied();
-    let (code, modifiers, event) = match last {
-        b'u' => (at(0, 0)?, at(1, 0).unwrap_or(1), at(1, 1).unwrap_or(1)),
-        b'~' if at(0, 0) == Some(27) => (at(2, 0)?, at(1, 0)?, 1),
+    let number =
+        |field: usize, subfield: usize| fields.get(field).and_then(|numbers| numbers.get(subfield)).copied();
+    let (code, modifiers, event) = match final_byte {
+        b'u' => (number(0, 0)?, number(1, 0).unwrap_or(1), number(1, 1).unwrap_or(1)),
+        b'~' if number(0, 0) == Some(27) => (number(2, 0)?, number(1, 0)?, 1),
         _ => return None,
     };
     if event == 3 {
@@ -218,8 +229,8 @@ fn protocol_key(body: &[u8]) -> Option<Key> {
 mod tests {
     use super::*;
 
-    fn typed(forward: &[u8], detach: bool) -> Typed {
-        Typed { forward: forward.to_vec(), detach }
+    fn parsed(forward: &[u8], detach: bool) -> ParsedInput {
+        ParsedInput { forward: forward.to_vec(), detach }
     }
 
     fn parser() -> DetachParser {
@@ -227,37 +238,37 @@ mod tests {
     }
 
     #[test]
-    fn the_prefix_and_d_detach_also_in_two_reads() {
-        assert_eq!(parser().push(b"ab\x1dd"), typed(b"ab", true));
+    fn the_detach_keys_work_in_one_read_and_split_over_two() {
+        assert_eq!(parser().push(b"ab\x1dd"), parsed(b"ab", true));
         let mut split = parser();
-        assert_eq!(split.push(b"x\x1d"), typed(b"x", false));
-        assert_eq!(split.push(b"d"), typed(b"", true));
+        assert_eq!(split.push(b"x\x1d"), parsed(b"x", false));
+        assert_eq!(split.push(b"d"), parsed(b"", true));
     }
 
     #[test]
     fn another_key_after_the_prefix_sends_both() {
         let mut parser = parser();
-        assert_eq!(parser.push(b"\x1dx"), typed(b"\x1dx", false));
-        assert_eq!(parser.push(b"d"), typed(b"d", false));
+        assert_eq!(parser.push(b"\x1dx"), parsed(b"\x1dx", false));
+        assert_eq!(parser.push(b"d"), parsed(b"d", false));
     }
 
     #[test]
     fn the_prefix_alone_is_sent_after_a_pause() {
         let mut parser = parser();
         parser.push(b"\x1d");
-        assert!(parser.is_waiting());
+        assert!(parser.needs_timeout());
         assert_eq!(parser.on_timeout(), b"\x1d");
-        assert_eq!(parser.push(b"d"), typed(b"d", false));
+        assert_eq!(parser.push(b"d"), parsed(b"d", false));
     }
 
     #[test]
     fn pasted_text_does_not_detach() {
         let mut parser = parser();
-        assert_eq!(parser.push(b"no\x1dd marks"), typed(b"no\x1dd marks", false));
+        assert_eq!(parser.push(b"no\x1dd marks"), parsed(b"no\x1dd marks", false));
         for byte in b"\x1b[200~a\x1d\x1d\x1dd\x1b[201~".chunks(1) {
-            assert_eq!(parser.push(byte), typed(byte, false));
+            assert_eq!(parser.push(byte), parsed(byte, false));
         }
-        assert_eq!(parser.push(b"\x1dd"), typed(b"", true));
+        assert_eq!(parser.push(b"\x1dd"), parsed(b"", true));
     }
 
     #[test]
@@ -269,34 +280,34 @@ mod tests {
     }
 
     #[test]
-    fn the_prefix_twice_sends_it_once() {
+    fn typing_the_prefix_twice_sends_it_once() {
         let mut parser = parser();
-        assert_eq!(parser.push(b"\x1d\x1d"), typed(b"\x1d", false));
-        assert_eq!(parser.push(b"d"), typed(b"d", false));
+        assert_eq!(parser.push(b"\x1d\x1d"), parsed(b"\x1d", false));
+        assert_eq!(parser.push(b"d"), parsed(b"d", false));
     }
 
     #[test]
-    fn escape_and_arrows_pass_at_once() {
-        assert_eq!(parser().push(b"\x1b"), typed(b"\x1b", false));
-        assert_eq!(parser().push(b"\x1b[A\x1b[3~"), typed(b"\x1b[A\x1b[3~", false));
+    fn escape_and_arrow_keys_are_forwarded_without_delay() {
+        assert_eq!(parser().push(b"\x1b"), parsed(b"\x1b", false));
+        assert_eq!(parser().push(b"\x1b[A\x1b[3~"), parsed(b"\x1b[A\x1b[3~", false));
     }
 
     #[test]
     fn keyboard_protocols_are_understood() {
-        assert_eq!(parser().push(b"\x1b[93;5ud"), typed(b"", true));
-        assert_eq!(parser().push(b"\x1b[93;133u\x1b[93;5:3u\x1b[100u"), typed(b"", true));
-        assert_eq!(parser().push(b"\x1b[27;5;93~\x1b[100;1u"), typed(b"", true));
-        assert_eq!(parser().push(b"\x1b[97;5u"), typed(b"\x1b[97;5u", false));
-        assert_eq!(parser().push(b"\x1b[93;6ud"), typed(b"\x1b[93;6ud", false));
+        assert_eq!(parser().push(b"\x1b[93;5ud"), parsed(b"", true));
+        assert_eq!(parser().push(b"\x1b[93;133u\x1b[93;5:3u\x1b[100u"), parsed(b"", true));
+        assert_eq!(parser().push(b"\x1b[27;5;93~\x1b[100;1u"), parsed(b"", true));
+        assert_eq!(parser().push(b"\x1b[97;5u"), parsed(b"\x1b[97;5u", false));
+        assert_eq!(parser().push(b"\x1b[93;6ud"), parsed(b"\x1b[93;6ud", false));
     }
 
     #[test]
     fn other_keys_can_be_chosen() {
         let mut docker = DetachParser::new("ctrl-p,ctrl-q").unwrap();
-        assert_eq!(docker.push(b"a\x10b"), typed(b"a\x10b", false));
-        assert_eq!(docker.push(b"\x10\x11"), typed(b"", true));
+        assert_eq!(docker.push(b"a\x10b"), parsed(b"a\x10b", false));
+        assert_eq!(docker.push(b"\x10\x11"), parsed(b"", true));
         let mut single = DetachParser::new("ctrl-q").unwrap();
-        assert_eq!(single.push(b"ab\x11"), typed(b"ab", true));
+        assert_eq!(single.push(b"ab\x11"), parsed(b"ab", true));
         for bad in ["", "up", "esc", "ctrl-],", "é"] {
             assert!(DetachParser::new(bad).is_err(), "{bad}");
         }

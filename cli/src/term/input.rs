@@ -1,7 +1,7 @@
-//! Reads stdin asynchronously, in chunks. Terminals, pipes and sockets are polled; only a regular file needs a thread.
+//! Reads stdin asynchronously, in chunks. Terminals, pipes and sockets are polled; a regular file is read by a separate thread.
 //!
-//! Stdin stays in blocking mode, because the non-blocking flag would be shared with the shell that started us. Reads still never block,
-//! since we read only when poll reports readiness.
+//! Stdin stays in blocking mode, because the non-blocking flag would be shared with the shell that started us. Reads still never
+//! block, since we read only when poll reports readiness.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -9,12 +9,13 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 use tokio::sync::mpsc;
 
-use crate::readable::Readable;
+use crate::fd_readiness::Readable;
 
-/// The size of one read. It holds a screenful of pasted text, and fits into one message to the runner.
+/// The size of one read. It holds a screenful of pasted text. Stdin is forwarded to a command that runs in the cluster, and a
+/// chunk of this size fits into one network message.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// Chunks read ahead from a file by the reading thread.
+/// How many chunks the thread that reads a regular file can read ahead.
 const CHUNKS_AHEAD: usize = 4;
 
 /// A reader of stdin.
@@ -22,24 +23,24 @@ const CHUNKS_AHEAD: usize = 4;
 pub(crate) enum Input {
     /// A terminal, pipe or socket.
     Pollable(Readable),
-    /// A regular file, which epoll refuses.
+    /// A regular file, which epoll cannot poll.
     Threaded(mpsc::Receiver<io::Result<Vec<u8>>>),
     /// Stdin is not read at all.
-    Absent,
+    Ignored,
 }
 
 /// The kind of file that stdin is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Terminal,
-    /// A pipe, socket or file: bytes that the user means to send.
+    /// A pipe, socket or file: the user has redirected stdin in order to supply input.
     Stream,
-    /// /dev/null, or closed.
+    /// Stdin is closed, or is of any other kind, such as /dev/null.
     Nothing,
 }
 
 /// Determines the kind of stdin without reading from it.
-pub(crate) fn kind() -> Kind {
+pub(crate) fn stdin_kind() -> Kind {
     let stdin = rustix::stdio::stdin();
     if stdin.is_terminal() {
         return Kind::Terminal;
@@ -70,12 +71,12 @@ impl Input {
         std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {
             loop {
                 let mut chunk = vec![0; CHUNK_BYTES];
-                let read = io::stdin().read(&mut chunk).map(|length| {
+                let result = io::stdin().read(&mut chunk).map(|length| {
                     chunk.truncate(length);
                     chunk
                 });
-                let is_last = read.as_ref().map_or(true, Vec::is_empty);
-                if sender.blocking_send(read).is_err() || is_last {
+                let is_last = result.as_ref().map_or(true, Vec::is_empty);
+                if sender.blocking_send(result).is_err() || is_last {
                     return;
                 }
             }
@@ -83,20 +84,20 @@ impl Input {
         Ok(Self::Threaded(receiver))
     }
 
-    /// Returns the next chunk, or an empty one at the end of the input. For [`Self::Absent`] it never returns. Cancel-safe.
+    /// Returns the next chunk, or an empty one at the end of the input. If stdin is ignored, it never returns. Cancel-safe.
     ///
     /// # Errors
     /// When reading fails.
     pub(crate) async fn next(&mut self) -> io::Result<Vec<u8>> {
         match self {
-            Self::Pollable(fd) => read_ready(fd).await,
+            Self::Pollable(fd) => read_when_ready(fd).await,
             Self::Threaded(receiver) => receiver.recv().await.unwrap_or_else(|| Ok(Vec::new())),
-            Self::Absent => std::future::pending().await,
+            Self::Ignored => std::future::pending().await,
         }
     }
 }
 
-async fn read_ready(fd: &Readable) -> io::Result<Vec<u8>> {
+async fn read_when_ready(fd: &Readable) -> io::Result<Vec<u8>> {
     loop {
         fd.wait().await?;
         let mut chunk = vec![0; CHUNK_BYTES];

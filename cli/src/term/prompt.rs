@@ -7,22 +7,22 @@ use crate::errors::{Failure, Result};
 /// Asks a yes-or-no question. Any reply other than "y" or "yes" means no.
 ///
 /// # Errors
-/// When the terminal is gone.
+/// Fails in the same cases as [`ask_for_line`].
 pub(crate) fn ask_yes_no(question: &str) -> Result<bool> {
-    Ok(matches!(ask(question)?.to_ascii_lowercase().as_str(), "y" | "yes"))
+    Ok(matches!(ask_for_line(question)?.to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Asks for a line, and returns it without surrounding whitespace.
 ///
 /// # Errors
-/// When the terminal is gone, or the input ends (Ctrl-D).
-pub(crate) fn ask(question: &str) -> Result<String> {
+/// Fails when stderr cannot be written, stdin cannot be read, or the input ends (Ctrl-D).
+pub(crate) fn ask_for_line(question: &str) -> Result<String> {
     let mut stderr = std::io::stderr().lock();
     stderr.write_all(question.as_bytes())?;
     stderr.flush()?;
     let mut line = String::new();
-    // Within `during_prompt`, a signal such as Ctrl-C ends the program at once.
-    if crate::signals::during_prompt(|| std::io::stdin().lock().read_line(&mut line))? == 0 {
+    // Within `run_prompt`, a signal such as Ctrl-C ends the program at once.
+    if crate::signals::run_prompt(|| std::io::stdin().lock().read_line(&mut line))? == 0 {
         return Err(Failure::interrupted());
     }
     Ok(line.trim().to_owned())

@@ -1,8 +1,11 @@
-//! Removes terminal queries, such as a request for the cursor position, from a runner's output before `stratavore attach` writes it to
-//! the user's terminal. The runner's host answers these queries itself, or relays them to the one user who has the keyboard. If every
-//! attached terminal answered too, the program would receive the extra replies as typed text.
+//! Removes terminal queries, such as a request for the cursor position, from a runner's output before `stratavore attach` writes
+//! that output to the user's terminal. A *runner* is a program that the cluster runs on a host, and several users can attach to
+//! it at once. The host makes sure that a query gets one answer: it either answers itself, or relays the query separately to the
+//! one user who is allowed to type. If every attached terminal answered too, the runner would receive the extra replies as typed
+//! text.
 //!
-//! The control bytes in this file are ENQ (0x05), BEL (0x07), CAN (0x18), SUB (0x1a) and ESC (0x1b). CAN and SUB abort a sequence.
+//! The control bytes in this file are ENQ (0x05), BEL (0x07), CAN (0x18), SUB (0x1a) and ESC (0x1b). CAN and SUB abort a
+//! sequence.
 
 /// A longer sequence is passed on unchanged, because no query is that long.
 const SEQUENCE_BYTES_MAX: usize = 256;
@@ -15,8 +18,8 @@ enum State {
     Escape,
     /// Inside a control sequence, which begins with `ESC [` and ends with a byte from 0x40 to 0x7e.
     Csi,
-    /// Inside an OSC (`ESC ]`), DCS (`ESC P`) or APC (`ESC _`) string; the byte is the one that followed ESC. The string is held back
-    /// until it ends or is too long to be a query.
+    /// Inside an OSC (`ESC ]`), DCS (`ESC P`) or APC (`ESC _`) string; the byte is the one that followed ESC. The string is held
+    /// back until it ends or is too long to be a query.
     ControlString(u8),
     /// After an ESC inside such a string, which may begin its terminator.
     ControlStringEscape(u8),
@@ -39,16 +42,17 @@ impl Default for QueryFilter {
 }
 
 impl QueryFilter {
-    /// Filters the next chunk into `out`. An incomplete sequence at its end is held until the next.
+    /// Filters `chunk` and appends the result to `out`. If the chunk ends in an incomplete sequence, that sequence is held back
+    /// until the next call.
     pub(crate) fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
         let mut rest = chunk;
         while let Some((&byte, tail)) = rest.split_first() {
             if self.state == State::Ground {
-                // Most output is plain text, so copy it in whole runs.
-                let run = rest.iter().position(|b| matches!(b, 0x1b | 0x05)).unwrap_or(rest.len());
-                out.extend_from_slice(&rest[..run]);
-                rest = &rest[run..];
-                if run > 0 {
+                // Most output is plain text, so copy everything up to the next ESC or ENQ at once.
+                let plain_len = rest.iter().position(|b| matches!(b, 0x1b | 0x05)).unwrap_or(rest.len());
+                out.extend_from_slice(&rest[..plain_len]);
+                rest = &rest[plain_len..];
+                if plain_len > 0 {
                     continue;
                 }
             }
@@ -61,7 +65,7 @@ impl QueryFilter {
         match self.state {
             State::Ground => match byte {
                 0x1b => self.hold(byte, State::Escape, out),
-                // ENQ asks for the answerback string.
+                // ENQ is a query for the terminal's "answerback" text, so it is dropped.
                 0x05 => {}
                 _ => out.push(byte),
             },
@@ -74,30 +78,30 @@ impl QueryFilter {
                     out.append(&mut self.held);
                     self.hold(byte, State::Escape, out);
                 }
-                _ => self.pass(byte, out),
+                _ => self.pass_held_and_byte(byte, out),
             },
             State::Csi => match byte {
                 0x40..=0x7e => {
                     self.held.push(byte);
-                    if is_csi_query(&self.held[2..]) { self.drop_held() } else { self.release(out) }
+                    if is_csi_query(&self.held[2..]) { self.drop_held() } else { self.pass_held(out) }
                 }
                 0x1b => {
                     out.append(&mut self.held);
                     self.hold(byte, State::Escape, out);
                 }
-                0x18 | 0x1a => self.pass(byte, out),
+                0x18 | 0x1a => self.pass_held_and_byte(byte, out),
                 _ => self.hold(byte, State::Csi, out),
             },
             State::ControlString(kind) => match byte {
                 0x07 if kind == b']' => self.end_string(byte, kind, out),
                 0x1b => self.hold(byte, State::ControlStringEscape(kind), out),
-                0x18 | 0x1a => self.pass(byte, out),
+                0x18 | 0x1a => self.pass_held_and_byte(byte, out),
                 _ => self.hold(byte, State::ControlString(kind), out),
             },
             State::ControlStringEscape(kind) => match byte {
                 b'\\' => self.end_string(byte, kind, out),
                 _ => {
-                    // ESC ended the string and begins something new.
+                    // The ESC was not part of a terminator. Pass the string on, and treat the ESC as the start of a new sequence.
                     self.held.pop();
                     out.append(&mut self.held);
                     self.held.push(0x1b);
@@ -106,7 +110,7 @@ impl QueryFilter {
                 }
             },
             State::LongString => match byte {
-                0x07 | 0x18 | 0x1a => self.pass(byte, out),
+                0x07 | 0x18 | 0x1a => self.pass_held_and_byte(byte, out),
                 // ESC ends the string, whether it begins the terminator or another sequence.
                 0x1b => self.hold(byte, State::Escape, out),
                 _ => out.push(byte),
@@ -120,7 +124,7 @@ impl QueryFilter {
         self.state = state;
         // An ESC stays held, because it may begin a query.
         if self.held.len() > SEQUENCE_BYTES_MAX && byte != 0x1b {
-            self.release(out);
+            self.pass_held(out);
             if matches!(state, State::ControlString(_)) {
                 self.state = State::LongString;
             }
@@ -128,12 +132,12 @@ impl QueryFilter {
     }
 
     /// Passes on the held bytes and then `byte`.
-    fn pass(&mut self, byte: u8, out: &mut Vec<u8>) {
+    fn pass_held_and_byte(&mut self, byte: u8, out: &mut Vec<u8>) {
         self.held.push(byte);
-        self.release(out);
+        self.pass_held(out);
     }
 
-    fn release(&mut self, out: &mut Vec<u8>) {
+    fn pass_held(&mut self, out: &mut Vec<u8>) {
         out.append(&mut self.held);
         self.state = State::Ground;
     }
@@ -143,12 +147,12 @@ impl QueryFilter {
         self.state = State::Ground;
     }
 
-    /// Drops or passes on a complete control string. `byte` is the end of its terminator, which is BEL or `ESC \`.
+    /// Drops or passes on a complete control string. The terminator is BEL or `ESC \`, and `byte` is its last byte.
     fn end_string(&mut self, byte: u8, kind: u8, out: &mut Vec<u8>) {
         self.held.push(byte);
         let terminator_len = if byte == 0x07 { 1 } else { 2 };
         let body = &self.held[2..self.held.len() - terminator_len];
-        if is_string_query(kind, body) { self.drop_held() } else { self.release(out) }
+        if is_string_query(kind, body) { self.drop_held() } else { self.pass_held(out) }
     }
 }
 
@@ -160,30 +164,32 @@ fn is_csi_query(body: &[u8]) -> bool {
         b'c' => true,
         // DSR: cursor position, device status, colour scheme.
         b'n' => !parameters.starts_with(b">"),
-        // XTVERSION. Without `>` the sequence sets the LEDs or the cursor's shape.
+        // XTVERSION asks for the terminal's version. Without `>` the sequence sets the LEDs or the cursor's shape.
         b'q' => parameters.starts_with(b">"),
         // DECRQM: the state of a mode.
         b'p' => parameters.ends_with(b"$"),
-        // Asks for the kitty keyboard flags. Without `?` the sequence restores the cursor or sets the flags.
+        // Asks for the flags of the kitty keyboard protocol. Without `?` the sequence restores the cursor or sets the flags.
         b'u' => parameters == b"?",
-        // XTQMODKEYS asks how modified keys are reported.
+        // XTQMODKEYS asks how keys pressed with Shift, Ctrl or Alt are reported.
         b'm' => parameters.starts_with(b"?"),
         // DECREQTPARM, DECRQCRA and DECRQPSR ask for terminal parameters, a checksum of an area, and the presentation state.
         b'x' => !parameters.ends_with(b"$") && !parameters.ends_with(b"*"),
         b'y' => parameters.ends_with(b"*"),
         b'w' => parameters.ends_with(b"$"),
-        // XTWINOPS: reports begin at 11; 22 and 23 push and pop the title.
+        // XTWINOPS: these operations ask about the window. The others, such as resizing it or saving its title, are not queries.
         b't' => {
             let first = parameters.split(|b| *b == b';').next().unwrap_or_default();
             matches!(first, b"11" | b"13" | b"14" | b"15" | b"16" | b"18" | b"19" | b"20" | b"21")
         }
-        // XTSMGRAPHICS reads attributes.
+        // XTSMGRAPHICS asks for graphics attributes, such as the number of colours.
         b'S' => parameters.starts_with(b"?"),
         _ => false,
     }
 }
 
-/// Whether a control string is a query: an OSC with `?` as a value, DECRQSS, XTGETTCAP, or a kitty graphics query.
+/// Whether a control string is a query. `kind` is the byte after the opening ESC. The queries are an OSC string with `?` as a
+/// value, a DCS string that asks for a setting (DECRQSS) or a capability (XTGETTCAP), and an APC string with a query of the kitty
+/// graphics protocol.
 fn is_string_query(kind: u8, body: &[u8]) -> bool {
     match kind {
         b']' => body.split(|b| *b == b';').skip(1).any(|field| field == b"?"),

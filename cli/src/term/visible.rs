@@ -1,7 +1,8 @@
-//! Makes every character of a text visible. The commands `top`, `attach` and `acp` use this for a coding agent's question, because a
-//! user must be able to read everything that they approve.
+//! Makes every character of a text visible. The commands `top`, `attach` and `acp` use this when a coding agent asks for
+//! approval, because a user must be able to read everything that they approve.
 
-/// Replaces each character that a terminal would execute or hide with its Rust escape, such as `\u{1b}`. Newlines and tabs are kept.
+/// Replaces each character that a terminal would interpret or hide with its Rust escape, such as `\u{1b}`. Newlines and tabs are
+/// kept.
 pub(crate) fn escape_invisible(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for ch in text.chars() {

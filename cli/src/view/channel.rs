@@ -1,5 +1,5 @@
 //! Prints notification channels as a table or as JSON. A channel is one destination for a person's notifications, such as a
-//! webhook or a chat.
+//! webhook or a chat. Through some channels, the person can also answer the questions of coding agents.
 
 use serde_json::{Value, json};
 use stratavore_proto::v1::NotifyChannel;
@@ -11,8 +11,9 @@ use crate::args::Output;
 use crate::errors::Result;
 
 fn to_json(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
-    let failure =
-        |why: &str, since| non_empty(why).map(|why| json!({"why": why, "since": time::rfc3339(since)}));
+    let failure_json = |why: &str, since| {
+        non_empty(why).map(|why| json!({"why": why, "since": time::format_rfc3339(since)}))
+    };
     let mut item = json!({
         "name": channel.name,
         "owner": channel.owner,
@@ -21,20 +22,23 @@ fn to_json(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
         "state": channel.state,
         "events": channel.events,
         "projects": channel.projects,
-        // Whether the channel also reports on runners that other people have started.
+        // Whether the channel also reports on runners (commands that the cluster runs) that other people have started.
         "everybody": channel.everybody,
-        // How much a message reveals: none, names or full.
+        // The level of detail in a message: "none", "names" or "full".
         "text": channel.text,
         "min_priority": channel.min_priority,
         "quiet_hours": non_empty(&channel.quiet_hours),
+        // The lowest priority that is still sent during quiet hours.
         "wake_priority": channel.wake_priority,
         "time_zone": non_empty(&channel.time_zone),
         "remind_after_ms": channel.remind_after_ms,
+        // How long the buttons and links in a message work.
         "buttons_ms": channel.buttons_ms,
         "delivered": channel.delivered,
-        "delivered_at": time::rfc3339(channel.delivered_at_unix_ms),
-        "failure": failure(&channel.failure, channel.failing_since_unix_ms),
-        "answers_failure": failure(&channel.answers_failure, channel.answers_failing_since_unix_ms),
+        "delivered_at": time::format_rfc3339(channel.delivered_at_unix_ms),
+        "failure": failure_json(&channel.failure, channel.failing_since_unix_ms),
+        // A failure to fetch people's answers. `failure` above is a failure to send.
+        "answers_failure": failure_json(&channel.answers_failure, channel.answers_failing_since_unix_ms),
     });
     if let Some(secret) = new_secret {
         item["signing_secret"] = secret.into();
@@ -42,20 +46,22 @@ fn to_json(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
     item
 }
 
-/// The text of the STATE column. For a failing channel it says what fails (sending, or fetching people's answers), for how long and why.
-fn state(channel: &NotifyChannel) -> String {
+/// The text of the STATE column. For a failing channel it says what fails (sending, or fetching people's answers), for how long
+/// and why.
+fn describe_state(channel: &NotifyChannel) -> String {
     let failures = [
         ("failing", &channel.failure, channel.failing_since_unix_ms),
-        ("no answers", &channel.answers_failure, channel.answers_failing_since_unix_ms),
+        ("unable to fetch answers", &channel.answers_failure, channel.answers_failing_since_unix_ms),
     ];
     let failure = failures.into_iter().find(|(_, why, _)| !why.is_empty() && channel.state == "failing");
     failure.map_or_else(
         || channel.state.clone(),
-        |(what, why, since)| format!("{what} for {}: {why}", time::age(since)),
+        |(what, why, since)| format!("{what} for {}: {why}", time::format_age(since)),
     )
 }
 
-/// Prints the channels. `new_secret` is a signing secret that was just generated, and is shown only this once.
+/// Prints the channels. `new_secret` is the secret with which the messages to a newly added channel are signed. The secret is
+/// shown only this once.
 ///
 /// # Errors
 /// Fails when stdout is closed.
@@ -65,19 +71,23 @@ pub(crate) fn print(
     show_owner: bool,
     new_secret: Option<&str>,
 ) -> Result<()> {
-    super::list(
+    super::print_list(
         output,
         "ChannelList",
         channels.iter().map(|channel| to_json(channel, new_secret)).collect(),
         || {
             let headers =
                 ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
+            // The `wide_only` columns are shown only in the wide form of the table. The optional columns are dropped when the
+            // terminal is too narrow.
             let wide_only: &[&str] =
                 if show_owner { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
-            let mut table =
-                Table::new(&headers).wide(wide_only).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
+            let mut table = Table::new(&headers)
+                .with_wide_only_columns(wide_only)
+                .optional_columns(&["EVENTS", "SENT", "TEXT"])
+                .wrap_last_column();
             for channel in channels {
-                let quiet = non_empty(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
+                let quiet_hours = non_empty(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
                 let cells = [
                     channel.name.clone(),
                     channel.owner.clone(),
@@ -85,19 +95,19 @@ pub(crate) fn print(
                     channel.destination.clone(),
                     channel.events.join(","),
                     channel.text.clone(),
-                    quiet.unwrap_or_else(|| "-".into()),
+                    quiet_hours.unwrap_or_else(|| "-".into()),
                     channel.delivered.to_string(),
-                    time::age(channel.delivered_at_unix_ms),
-                    state(channel),
+                    time::format_age(channel.delivered_at_unix_ms),
+                    describe_state(channel),
                 ];
-                table.row(cells.map(Into::into).into());
+                table.add_row(cells.map(Into::into).into());
             }
             table
         },
     )?;
     match new_secret {
         Some(secret) if matches!(output, Output::Table) => {
-            super::print(&format!("\nIts signing secret, shown only now: {secret}\n"))
+            super::print(&format!("\nThe channel's signing secret, shown only now: {secret}\n"))
         }
         _ => Ok(()),
     }

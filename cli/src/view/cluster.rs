@@ -1,5 +1,5 @@
 //! Prints the output of `status` and of the `cluster` subcommands, as text or as JSON. An answer is "stale" when it comes from
-//! one node's own state and no quorum has confirmed it.
+//! one node's own state and no quorum has confirmed it. A "runner" is a program that the cluster runs on one of its hosts.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::host::{self, HostJson};
 use super::json::{self, Object};
 use super::metrics::Metrics;
 use super::style::{BAD, CAUTION, GOOD, QUIET, paint};
-use super::table::{Cell, Table, stdout_columns};
+use super::table::{Cell, Table, stdout_width};
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
@@ -53,7 +53,7 @@ impl From<&v1::Node> for NodeJson {
 #[derive(Debug, Serialize)]
 struct ClusterJson {
     id: String,
-    /// A number that each restore from a backup, or forced recovery, raises.
+    /// A number that increases with each restore from a backup and each forced recovery.
     incarnation: u64,
     answered_by: u64,
     quorum: bool,
@@ -61,15 +61,17 @@ struct ClusterJson {
     stale: bool,
     /// Where past events are read from: Postgres, or the cluster itself ("embedded").
     history: String,
+    /// The release of the answering node's program.
     version: String,
     /// A hash of the answering node's replicated state.
     digest: String,
     uptime_ms: u64,
     /// The caller's identity.
     whoami: String,
-    /// Without quorum, the time until the first runner with `--on-disconnect stop` stops by itself (rule P13). It is null with
-    /// quorum, or if there is no such runner.
+    /// Runners launched with `--on-disconnect stop` stop by themselves if the cluster has no quorum for too long (rule P13). This
+    /// is the time until the first of them stops. It is null if there is a quorum, or no such runner.
     self_stop_ms: Option<i64>,
+    /// When the announced maintenance of the nodes ends. Until then, such runners keep running without a quorum.
     maintenance_until: Option<String>,
     /// The version of the replicated commands that the cluster uses. `cluster finalize` raises it.
     version_in_force: u32,
@@ -92,7 +94,7 @@ impl From<&GetStatusResponse> for ClusterJson {
             uptime_ms: status.uptime_ms,
             whoami: status.whoami.clone(),
             self_stop_ms: status.self_stop_ms,
-            maintenance_until: time::rfc3339(status.maintenance_until_unix_ms),
+            maintenance_until: time::format_rfc3339(status.maintenance_until_unix_ms),
             version_in_force: status.cluster_version,
             alarms: status.alarms.clone(),
         }
@@ -135,10 +137,7 @@ impl From<&GetStatusResponse> for NodeListJson {
     }
 }
 
-/// Prints `status`.
-///
-/// # Errors
-/// Fails when stdout is closed.
+/// Prints `status`. Fails when stdout is closed.
 pub(crate) fn print_status(
     output: Output,
     status: &GetStatusResponse,
@@ -156,41 +155,38 @@ pub(crate) fn print_status(
         status.projects,
         if status.projects == 1 { "" } else { "s" }
     ));
-    text.push_str(&alarms(status));
+    text.push_str(&alarm_lines(status));
     text.push('\n');
-    text.push_str(&node_table(&status.nodes).render(stdout_columns()));
-    text.push_str(&availability(status));
+    text.push_str(&node_table(&status.nodes).render(stdout_width()));
+    text.push_str(&availability_text(status));
     text.push('\n');
     if status.hosts.is_empty() {
         text.push_str("no hosts yet; next: stratavore token create --role host\n");
     } else {
         let verbose = false;
-        text.push_str(&host::table(&status.hosts, verbose).render(stdout_columns()));
+        text.push_str(&host::build_table(&status.hosts, verbose).render(stdout_width()));
     }
-    text.extend(metrics.map(|metrics| format!("\n{}", metrics.text())));
-    super::print(&crate::program::adapt_suggestions(&text))
+    text.extend(metrics.map(|metrics| format!("\n{}", metrics.to_text())));
+    super::print(&crate::suggested_commands::adapt_suggestions(&text))
 }
 
-/// Prints `cluster status`.
-///
-/// # Errors
-/// Fails when stdout is closed.
+/// Prints `cluster status`. Fails when stdout is closed.
 pub(crate) fn print_nodes(output: Output, status: &GetStatusResponse) -> Result<()> {
     if output == Output::Json {
         return json::print(&Object::new("NodeList", NodeListJson::from(status)));
     }
     let mut text = headline(status);
-    text.push_str(&alarms(status));
+    text.push_str(&alarm_lines(status));
     text.push('\n');
-    text.push_str(&node_table(&status.nodes).render(stdout_columns()));
-    text.push_str(&availability(status));
-    super::print(&crate::program::adapt_suggestions(&text))
+    text.push_str(&node_table(&status.nodes).render(stdout_width()));
+    text.push_str(&availability_text(status));
+    super::print(&crate::suggested_commands::adapt_suggestions(&text))
 }
 
 /// The result of a `cluster` subcommand.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-pub(crate) enum Changed {
+pub(crate) enum ClusterOutcome {
     Leader { leader: u64 },
     Version { version: u32 },
     Maintenance { until: Option<String> },
@@ -198,40 +194,38 @@ pub(crate) enum Changed {
     Snapshot { file: String, bytes: u64, applied_index: u64, incarnation: u64, cluster_id: String },
 }
 
-/// Prints the result as one line of text or as a JSON object.
-///
-/// # Errors
-/// Fails when stdout is closed.
-pub(crate) fn print_changed(output: Output, changed: &Changed) -> Result<()> {
-    let (kind, line) = match changed {
-        Changed::Leader { leader } => ("Leader", format!("node {leader} leads")),
-        Changed::Version { version } => ("ClusterVersion", format!("the cluster is at version {version}")),
-        Changed::Maintenance { until: Some(until) } => ("Maintenance", format!("maintenance until {until}")),
-        Changed::Maintenance { until: None } => ("Maintenance", "no maintenance".to_owned()),
-        Changed::Snapshot { file, bytes, applied_index, .. } => {
+/// Prints the result as one line of text or as a JSON object. Fails when stdout is closed.
+pub(crate) fn print_outcome(output: Output, outcome: &ClusterOutcome) -> Result<()> {
+    let (kind, line) = match outcome {
+        ClusterOutcome::Leader { leader } => ("Leader", format!("node {leader} leads")),
+        ClusterOutcome::Version { version } => {
+            ("ClusterVersion", format!("the cluster is at version {version}"))
+        }
+        ClusterOutcome::Maintenance { until: Some(until) } => {
+            ("Maintenance", format!("maintenance until {until}"))
+        }
+        ClusterOutcome::Maintenance { until: None } => ("Maintenance", "no maintenance".to_owned()),
+        ClusterOutcome::Snapshot { file, bytes, applied_index, .. } => {
             ("Snapshot", format!("{file}: {bytes} bytes, everything up to index {applied_index}"))
         }
-        Changed::Clock { now } => {
+        ClusterOutcome::Clock { now } => {
             ("Clock", format!("the cluster's time is {}", now.as_deref().unwrap_or_default()))
         }
     };
     match output {
-        Output::Json => json::print(&Object::new(kind, changed)),
+        Output::Json => json::print(&Object::new(kind, outcome)),
         Output::Table => super::print(&format!("{line}\n")),
     }
 }
 
-/// Prints a list of nodes without the cluster's headline.
-///
-/// # Errors
-/// Fails when stdout is closed.
+/// Prints a list of nodes without the cluster's headline. Fails when stdout is closed.
 pub(crate) fn print_node_list(output: Output, nodes: &[v1::Node]) -> Result<()> {
-    super::list(output, "NodeList", nodes.iter().map(NodeJson::from).collect(), || node_table(nodes))
+    super::print_list(output, "NodeList", nodes.iter().map(NodeJson::from).collect(), || node_table(nodes))
 }
 
-/// Describes how many more nodes can fail. It adds notes on nodes without a vote, runners that will stop without quorum,
-/// maintenance, and an unfinished upgrade.
-fn availability(status: &GetStatusResponse) -> String {
+/// Describes how many more nodes can fail. Adds a line for each of these, if present: non-voting nodes, runners that will stop
+/// because the quorum is lost, maintenance, and an unfinished upgrade.
+fn availability_text(status: &GetStatusResponse) -> String {
     let voters = status.nodes.iter().filter(|node| node.voter).count();
     let reachable_voters = status.nodes.iter().filter(|node| node.voter && node.reachable).count();
     let spare_voters = reachable_voters.saturating_sub(voters / 2 + 1);
@@ -239,37 +233,41 @@ fn availability(status: &GetStatusResponse) -> String {
         (false, _) => paint(BAD, "no quorum: changes wait until more nodes are back"),
         (true, 0) if voters > 1 => paint(CAUTION, "the loss of one more node stops all changes"),
         (true, 0) => "one node: its loss stops all changes until it is back".to_owned(),
-        (true, spare) => format!("the loss of {} stops nothing", counted(spare, "more node")),
+        (true, spare) => format!("the cluster can tolerate the loss of {}", format_count(spare, "more node")),
     }];
     let learners = status.nodes.iter().filter(|node| !node.voter).map(|node| node.id.to_string());
     let learners = learners.collect::<Vec<_>>().join(", ");
     if !learners.is_empty() && voters % 2 == 1 {
         lines.push(format!(
-            "without a vote: node {learners}; a second node adds no availability, voters come in pairs"
+            "not voting: node {learners}; one extra voter adds no availability, so voters are added in pairs"
         ));
     }
     if let Some(ms) = status.self_stop_ms {
         lines.push(paint(
             CAUTION,
             &format!(
-                "runners with --on-disconnect stop end by themselves in {} at the earliest",
-                time::span(ms)
+                "runners launched with `--on-disconnect stop` will end by themselves in {} at the earliest",
+                time::format_duration(ms)
             ),
         ));
     }
-    if let Some(until) = time::rfc3339(status.maintenance_until_unix_ms) {
-        lines.push(paint(CAUTION, &format!("maintenance until {until}: hold times are extended")));
+    if let Some(until) = time::format_rfc3339(status.maintenance_until_unix_ms) {
+        lines.push(paint(
+            CAUTION,
+            &format!("maintenance until {until}: runners keep running longer without a quorum"),
+        ));
     }
     if status.cluster_version < status.max_version {
         lines.push(format!(
-            "version {} is in force, {} is possible: stratavore cluster finalize once all nodes run it",
+            "the cluster uses version {}; once all nodes support version {}, run `stratavore cluster finalize`",
             status.cluster_version, status.max_version
         ));
     }
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
-/// Sums up the cluster's health for the headline. It is "healthy" only if every node answers, a host is ready and there is no alarm.
+/// Sums up the cluster's health for the headline. It is "healthy" only if every node answers, a host is ready and there is no
+/// alarm.
 fn health_text(status: &GetStatusResponse, ready_hosts: usize) -> String {
     if !status.quorum {
         return paint(BAD, "no quorum");
@@ -294,7 +292,7 @@ fn headline(status: &GetStatusResponse) -> String {
     let info = status.info.unwrap_or_default();
     let ready = status.hosts.iter().filter(|h| h.state() == HostState::Ready).count();
     let health = health_text(status, ready);
-    let stale = if info.stale {
+    let index_text = if info.stale {
         paint(
             CAUTION,
             &format!(", stale: node {}'s own state at index {}", status.answered_by, info.applied_index),
@@ -302,22 +300,24 @@ fn headline(status: &GetStatusResponse) -> String {
     } else {
         format!(", index {}", info.applied_index)
     };
-    let (nodes, hosts) = (counted(status.nodes.len(), "node"), counted(status.hosts.len(), "host"));
+    let (nodes, hosts) = (format_count(status.nodes.len(), "node"), format_count(status.hosts.len(), "host"));
     let cluster = format!("cluster {}  {health}", filter::one_line(&status.cluster_id));
-    let rest =
-        format!("{nodes}, {hosts} ({ready} ready){stale}, history {}", filter::one_line(&status.history));
-    let line = format!("{cluster}  {rest}");
-    let fits = stdout_columns()
-        .is_none_or(|columns| anstream::adapter::strip_str(&line).to_string().len() <= columns);
-    if fits { line + "\n" } else { format!("{cluster}\n{rest}\n") }
+    let details = format!(
+        "{nodes}, {hosts} ({ready} ready){index_text}, history {}",
+        filter::one_line(&status.history)
+    );
+    let line = format!("{cluster}  {details}");
+    let fits =
+        stdout_width().is_none_or(|columns| anstream::adapter::strip_str(&line).to_string().len() <= columns);
+    if fits { line + "\n" } else { format!("{cluster}\n{details}\n") }
 }
 
 /// Formats a number with its noun, as in "1 node" or "3 nodes".
-fn counted(number: usize, noun: &str) -> String {
+fn format_count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-fn alarms(status: &GetStatusResponse) -> String {
+fn alarm_lines(status: &GetStatusResponse) -> String {
     status
         .alarms
         .iter()
@@ -334,7 +334,7 @@ fn node_table(nodes: &[v1::Node]) -> Table {
             (role, true) => role.into(),
         };
         let reachable = if node.reachable { Cell::styled(GOOD, "yes") } else { Cell::styled(BAD, "no") };
-        table.row(vec![
+        table.add_row(vec![
             node.id.to_string().into(),
             node.address.as_str().into(),
             role,
@@ -348,13 +348,13 @@ fn node_table(nodes: &[v1::Node]) -> Table {
 }
 
 /// Formats the uptime of the answering node.
-pub(crate) fn uptime(status: &GetStatusResponse) -> String {
-    time::span(i64::try_from(status.uptime_ms).unwrap_or(i64::MAX))
+pub(crate) fn format_uptime(status: &GetStatusResponse) -> String {
+    time::format_duration(i64::try_from(status.uptime_ms).unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::json::tests::compact;
+    use super::super::json::tests::to_compact_json;
     use super::*;
 
     fn status() -> GetStatusResponse {
@@ -399,7 +399,7 @@ mod tests {
     #[test]
     fn the_status_as_json() {
         assert_eq!(
-            compact(&Object::new("Status", StatusJson::from(&status()))),
+            to_compact_json(&Object::new("Status", StatusJson::from(&status()))),
             format!(
                 r#"{{"apiVersion":"stratavore.v1","kind":"Status",{CLUSTER},"projects":1,"runners":{{"running":2}},"nodes":[{NODE}],"hosts":[]}}"#
             )
@@ -409,17 +409,17 @@ mod tests {
     #[test]
     fn the_nodes_as_json() {
         assert_eq!(
-            compact(&Object::new("NodeList", NodeListJson::from(&status()))),
+            to_compact_json(&Object::new("NodeList", NodeListJson::from(&status()))),
             format!(r#"{{"apiVersion":"stratavore.v1","kind":"NodeList",{CLUSTER},"items":[{NODE}]}}"#)
         );
     }
 
     #[test]
     fn the_headline_reports_lost_quorum_and_a_stale_answer() {
-        let mut broken = status();
-        broken.quorum = false;
-        broken.info = Some(v1::ReadInfo { applied_index: 7, incarnation: 1, stale: true });
-        let text = anstream::adapter::strip_str(&headline(&broken)).to_string();
+        let mut no_quorum = status();
+        no_quorum.quorum = false;
+        no_quorum.info = Some(v1::ReadInfo { applied_index: 7, incarnation: 1, stale: true });
+        let text = anstream::adapter::strip_str(&headline(&no_quorum)).to_string();
         assert!(
             text.contains("no quorum") && text.contains("stale: node 1's own state at index 7"),
             "{text}"
@@ -453,22 +453,22 @@ mod tests {
         let node = |id, voter, reachable| v1::Node { id, voter, reachable, ..Default::default() };
         let describe = |nodes: Vec<v1::Node>, quorum| {
             let status = GetStatusResponse { nodes, quorum, ..Default::default() };
-            anstream::adapter::strip_str(&availability(&status)).to_string()
+            anstream::adapter::strip_str(&availability_text(&status)).to_string()
         };
         assert!(describe(vec![node(1, true, true)], true).contains("its loss stops all changes"));
         let two = describe(vec![node(1, true, true), node(2, false, true)], true);
-        assert!(two.contains("node 2; a second node adds no availability"), "{two}");
+        assert!(two.contains("node 2; one extra voter adds no availability"), "{two}");
         let three = |third_up| vec![node(1, true, true), node(2, true, true), node(3, true, third_up)];
-        assert!(describe(three(true), true).contains("the loss of 1 more node stops nothing"));
+        assert!(describe(three(true), true).contains("can tolerate the loss of 1 more node"));
         assert!(describe(three(false), true).contains("the loss of one more node stops all changes"));
         assert!(describe(three(false), false).contains("no quorum"));
     }
 
     #[test]
-    fn changes_as_json() {
-        let json = |changed: &Changed| compact(&Object::new("X", changed));
-        assert!(json(&Changed::Leader { leader: 2 }).ends_with(r#""kind":"X","leader":2}"#));
-        assert!(json(&Changed::Maintenance { until: None }).ends_with(r#""until":null}"#));
+    fn subcommand_outcomes_as_json() {
+        let json = |outcome: &ClusterOutcome| to_compact_json(&Object::new("X", outcome));
+        assert!(json(&ClusterOutcome::Leader { leader: 2 }).ends_with(r#""kind":"X","leader":2}"#));
+        assert!(json(&ClusterOutcome::Maintenance { until: None }).ends_with(r#""until":null}"#));
     }
 
     #[test]
@@ -479,14 +479,14 @@ mod tests {
             maintenance_until_unix_ms: 1_700_000_000_000,
             ..Default::default()
         };
-        let text = anstream::adapter::strip_str(&availability(&status)).to_string();
+        let text = anstream::adapter::strip_str(&availability_text(&status)).to_string();
         assert!(text.contains("cluster finalize") && text.contains("maintenance until 2023-11-14"), "{text}");
     }
 
     #[test]
     fn p13_without_quorum_the_time_until_runners_stop_is_shown() {
         let status = GetStatusResponse { self_stop_ms: Some(42_000), ..Default::default() };
-        let text = anstream::adapter::strip_str(&availability(&status)).to_string();
+        let text = anstream::adapter::strip_str(&availability_text(&status)).to_string();
         assert!(text.contains("end by themselves in 42s at the earliest"), "{text}");
     }
 }

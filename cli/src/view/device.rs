@@ -13,13 +13,14 @@ use crate::errors::Result;
 struct DeviceJson {
     id: String,
     user: String,
+    /// The device's name.
     label: String,
     state: &'static str,
     created_at: Option<String>,
     expires_at: Option<String>,
 }
 
-const fn state(device: &v1::Device) -> &'static str {
+const fn state_name(device: &v1::Device) -> &'static str {
     if device.admitted { "admitted" } else { "invited" }
 }
 
@@ -32,19 +33,19 @@ pub(crate) fn print(output: Output, devices: &[v1::Device]) -> Result<()> {
         id: device.id.clone(),
         user: device.user.clone(),
         label: device.name.clone(),
-        state: state(device),
-        created_at: time::rfc3339(device.created_at_unix_ms),
-        expires_at: time::rfc3339(device.expires_at_unix_ms),
+        state: state_name(device),
+        created_at: time::format_rfc3339(device.created_at_unix_ms),
+        expires_at: time::format_rfc3339(device.expires_at_unix_ms),
     };
-    super::list(output, "DeviceList", devices.iter().map(json).collect(), || {
+    super::print_list(output, "DeviceList", devices.iter().map(json).collect(), || {
         let mut table = Table::new(&["DEVICE", "USER", "STATE", "AGE", "EXPIRES IN", "NAME"]);
         for device in devices {
-            table.row(vec![
+            table.add_row(vec![
                 device.id.as_str().into(),
                 device.user.as_str().into(),
-                state(device).into(),
-                time::age(device.created_at_unix_ms).into(),
-                time::until(device.expires_at_unix_ms).into(),
+                state_name(device).into(),
+                time::format_age(device.created_at_unix_ms).into(),
+                time::format_time_until(device.expires_at_unix_ms).into(),
                 device.name.as_str().into(),
             ]);
         }

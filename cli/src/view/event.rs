@@ -1,11 +1,14 @@
-//! Prints events, each as a line of text or as one JSON object. An event's id consists of the cluster's incarnation, the Raft
-//! log index, and the event's ordinal within that log entry. The incarnation is a number that each restore from a backup raises. An epoch
-//! identifies one start of a runner.
+//! Prints the cluster's events, each as a line of text or as one JSON object.
+//!
+//! An event's id has three parts: the cluster's *incarnation*, the Raft log index, and the event's ordinal within that log entry.
+//! The incarnation is a counter that increases whenever the cluster is restored from a backup.
+//!
+//! A *runner* is a command that the cluster runs, and an *epoch* identifies one start of a runner.
 
 use serde::Serialize;
 use stratavore_proto::v1;
 
-use super::fold::fold;
+use super::fold::wrap_text;
 use super::json::{self, non_empty};
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET, paint};
 use super::table::{self, Cell, Table};
@@ -14,11 +17,11 @@ use crate::args::Output;
 use crate::errors::Result;
 use crate::filter;
 
-/// A terminal with at least this many columns gets the format with all fields.
+/// In a terminal with fewer columns than this, events are summarised instead of being printed with all their fields.
 pub(super) const WIDE_TERMINAL_COLUMNS: usize = 180;
 
-/// The label for events that a restore from a backup has undone.
-pub(super) const ABANDONED: &str = "[abandoned]";
+/// The label for an event that was undone when the cluster was restored from an older backup.
+pub(super) const ABANDONED_LABEL: &str = "[abandoned]";
 
 /// The JSON form of an event.
 #[derive(Debug, Serialize)]
@@ -45,7 +48,7 @@ impl From<&v1::Event> for EventJson {
             id: id_text(&id),
             index: id.index,
             ordinal: id.ordinal,
-            time: time::rfc3339(event.time_unix_ms),
+            time: time::format_rfc3339(event.time_unix_ms),
             kind: event.r#type.clone(),
             project: non_empty(&event.project),
             runner: non_empty(&event.runner),
@@ -71,8 +74,8 @@ pub(crate) fn print(output: Output, event: &v1::Event) -> Result<()> {
     if output == Output::Json {
         return json::print_line(&EventJson::from(event));
     }
-    if let Some(columns) = table::stdout_columns().filter(|columns| *columns < WIDE_TERMINAL_COLUMNS) {
-        return super::print(&narrow(
+    if let Some(columns) = table::stdout_width().filter(|columns| *columns < WIDE_TERMINAL_COLUMNS) {
+        return super::print(&format_narrow(
             event.time_unix_ms,
             style_of(&event.r#type),
             &event.r#type,
@@ -81,43 +84,53 @@ pub(crate) fn print(output: Output, event: &v1::Event) -> Result<()> {
         ));
     }
     let id = id_text(&event.id.unwrap_or_default());
-    let when = time::rfc3339(event.time_unix_ms).unwrap_or_default();
+    let timestamp = time::format_rfc3339(event.time_unix_ms).unwrap_or_default();
     let kind = paint(style_of(&event.r#type), &format!("{:<22}", filter::one_line(&event.r#type)));
-    super::print(&format!("{when}  {id:<10}  {kind}  {}\n", filter::one_line(&key_value_text(event))))
+    super::print(&format!("{timestamp}  {id:<10}  {kind}  {}\n", filter::one_line(&key_value_text(event))))
 }
 
 /// Formats a time, a title and a text for a terminal narrower than [`WIDE_TERMINAL_COLUMNS`]. Text that does not fit continues on
 /// indented lines.
-pub(super) fn narrow(unix_ms: i64, style: anstyle::Style, title: &str, text: &str, columns: usize) -> String {
-    let when = jiff::Timestamp::from_millisecond(unix_ms).unwrap_or_default().strftime("%F %TZ").to_string();
+pub(super) fn format_narrow(
+    unix_ms: i64,
+    style: anstyle::Style,
+    title: &str,
+    text: &str,
+    columns: usize,
+) -> String {
+    let timestamp =
+        jiff::Timestamp::from_millisecond(unix_ms).unwrap_or_default().strftime("%F %TZ").to_string();
     let title = format!("{:<16}", filter::one_line(title));
-    let indent = when.len() + 4;
+    let indent = timestamp.len() + 4;
     // The first line has less room than the others, because it follows the title.
-    let lines =
-        fold(text, columns.saturating_sub(indent + table::width(&title)), columns.saturating_sub(indent));
-    format!("{when}  {}  {}\n", paint(style, &title), lines.join(&format!("\n{:indent$}", "")))
+    let lines = wrap_text(
+        text,
+        columns.saturating_sub(indent + table::display_width(&title)),
+        columns.saturating_sub(indent),
+    );
+    format!("{timestamp}  {}  {}\n", paint(style, &title), lines.join(&format!("\n{:indent$}", "")))
 }
 
-/// Summarises an event, as in `web-1 on alpha: exited`. If a person caused the event, their name is added.
+/// Summarises an event, as in `web-1 on alpha: exited`. If a person caused the event, the person's name is added.
 fn summary(event: &v1::Event) -> String {
     let name = [&event.runner_name, &event.runner, &event.project].into_iter().find(|name| !name.is_empty());
-    let joined = |parts: &[&str], separator: &str| {
+    let join_non_empty = |parts: &[&str], separator: &str| {
         Vec::from_iter(parts.iter().copied().filter(|part| !part.is_empty())).join(separator)
     };
-    let about = joined(&[name.map_or("", String::as_str), &event.host], " on ");
+    let subject = join_non_empty(&[name.map_or("", String::as_str), &event.host], " on ");
     let person = event.actor.strip_prefix("user/").map(|name| format!("(by {name})")).unwrap_or_default();
-    let abandoned_label = if event.abandoned { ABANDONED } else { "" };
-    joined(&[abandoned_label, &joined(&[&about, &event.reason], ": "), &person], " ")
+    let abandoned_label = if event.abandoned { ABANDONED_LABEL } else { "" };
+    join_non_empty(&[abandoned_label, &join_non_empty(&[&subject, &event.reason], ": "), &person], " ")
 }
 
-/// Builds the table of events that `describe` prints below a runner's details.
+/// Builds the table of events that the `describe` command prints below a runner's details.
 pub(crate) fn table(events: &[v1::Event]) -> Table {
     let mut table = Table::new(&["TIME", "EVENT", "ABOUT"]);
     for event in events {
-        table.row(vec![
-            time::rfc3339(event.time_unix_ms).unwrap_or_default().into(),
+        table.add_row(vec![
+            time::format_rfc3339(event.time_unix_ms).unwrap_or_default().into(),
             Cell::styled(style_of(&event.r#type), &event.r#type),
-            if table::stdout_columns().is_some_and(|columns| columns < WIDE_TERMINAL_COLUMNS) {
+            if table::stdout_width().is_some_and(|columns| columns < WIDE_TERMINAL_COLUMNS) {
                 summary(event)
             } else {
                 key_value_text(event)
@@ -144,7 +157,7 @@ fn key_value_text(event: &v1::Event) -> String {
             words.push(format!("{label}={value}"));
         }
     }
-    words.extend(event.abandoned.then(|| ABANDONED.to_owned()));
+    words.extend(event.abandoned.then(|| ABANDONED_LABEL.to_owned()));
     words.join(" ")
 }
 
@@ -158,18 +171,18 @@ fn style_of(kind: &str) -> anstyle::Style {
     }
 }
 
-/// Formats an epoch, as in `1.42`.
+/// Formats an epoch, as in `1.42`. An epoch is identified by the position in the Raft log at which the runner was given a host.
 pub(crate) fn epoch_text(epoch: &v1::Epoch) -> String {
     format!("{}.{}", epoch.incarnation, epoch.index)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::json::tests::compact;
+    use super::super::json::tests::to_compact_json;
     use super::*;
 
     #[test]
-    fn an_event_as_json() {
+    fn the_json_form_has_all_fields_and_null_for_empty_ones() {
         let event = v1::Event {
             id: Some(v1::EventId { incarnation: 1, index: 42, ordinal: 3 }),
             time_unix_ms: 1_700_000_000_000,
@@ -181,7 +194,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            compact(&EventJson::from(&event)),
+            to_compact_json(&EventJson::from(&event)),
             concat!(
                 r#"{"id":"1.42.3","index":42,"ordinal":3,"time":"2023-11-14T22:13:20.000Z","type":"runner.started","#,
                 r#""project":"demo","runner":"abcdefghjk","epoch":"1.40","host":"alpha","reason":null,"#,

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use stratavore_proto::v1::{ComponentHealth, Health};
 
-use super::fold::fold;
+use super::fold::wrap_text;
 use super::json::non_empty;
 use super::style::{BAD, GOOD, QUIET};
-use super::table::{Cell, Table, stdout_columns};
+use super::table::{Cell, Table, stdout_width};
 use crate::args::Output;
 use crate::errors::Result;
 
@@ -28,7 +28,7 @@ impl From<&ComponentHealth> for HealthJson {
         let details = component.details.iter().map(|detail| (detail.name.clone(), detail.value.clone()));
         Self {
             name: component.name.clone(),
-            health: word(component.health()),
+            health: health_name(component.health()),
             message: component.message.clone(),
             next: non_empty(&component.next),
             details: details.collect(),
@@ -36,29 +36,31 @@ impl From<&ComponentHealth> for HealthJson {
     }
 }
 
-const fn word(health: Health) -> &'static str {
+const fn health_name(health: Health) -> &'static str {
     match health {
         Health::Well => "ok",
+        // The component is not configured.
         Health::Off => "off",
         Health::Bad => "bad",
         Health::Unspecified => "unknown",
     }
 }
 
-/// Prints the components. With `verbose`, the table includes their details.
+/// Prints the components. With `verbose` or the wide output format, the table includes their details.
 ///
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, components: &[ComponentHealth], verbose: bool) -> Result<()> {
-    super::list(output, "HealthList", components.iter().map(HealthJson::from).collect(), || {
-        table(components, verbose || super::format::is_wide(), stdout_columns())
+    super::print_list(output, "HealthList", components.iter().map(HealthJson::from).collect(), || {
+        build_table(components, verbose || super::format::is_wide(), stdout_width())
     })
 }
 
-fn table(components: &[ComponentHealth], verbose: bool, terminal_width: Option<usize>) -> Table {
-    // Messages are wrapped instead of truncated, because the user needs the whole cause and next step. The literal is as wide
-    // as the first two columns can get.
-    let message_width = terminal_width.unwrap_or(usize::MAX).saturating_sub("messaging  unknown  ".len());
+fn build_table(components: &[ComponentHealth], verbose: bool, terminal_width: Option<usize>) -> Table {
+    // Messages are wrapped instead of truncated, because the user needs the whole cause and next step.
+    // RabbitMQ is listed as `messaging`, the longest component name.
+    let widest_first_two_columns = "messaging  unknown  ";
+    let message_width = terminal_width.unwrap_or(usize::MAX).saturating_sub(widest_first_two_columns.len());
     let mut table = Table::new(&["PART", "HEALTH", "SAYS"]);
     for component in components {
         let style = match component.health() {
@@ -66,7 +68,7 @@ fn table(components: &[ComponentHealth], verbose: bool, terminal_width: Option<u
             Health::Bad => BAD,
             Health::Off | Health::Unspecified => QUIET,
         };
-        let word = Cell::styled(style, word(component.health()));
+        let health_cell = Cell::styled(style, health_name(component.health()));
         let mut texts = vec![component.message.clone()];
         texts.extend(non_empty(&component.next).map(|next| format!("next: {next}")));
         texts.extend(
@@ -77,10 +79,11 @@ fn table(components: &[ComponentHealth], verbose: bool, terminal_width: Option<u
                 .map(|detail| format!("{}: {}", detail.name, detail.value)),
         );
         // Only the first line of a component shows its name and health.
-        let mut first_cells = Some(((&component.name).into(), word));
-        for line in texts.iter().flat_map(|text| fold(text, message_width, message_width)) {
-            let (name, word) = first_cells.take().unwrap_or_else(|| ("".into(), "".into()));
-            table.row(vec![name, word, line.into()]);
+        let mut first_cells = Some(((&component.name).into(), health_cell));
+        let (first_line_width, other_lines_width) = (message_width, message_width);
+        for line in texts.iter().flat_map(|text| wrap_text(text, first_line_width, other_lines_width)) {
+            let (name_cell, health_cell) = first_cells.take().unwrap_or_else(|| ("".into(), "".into()));
+            table.add_row(vec![name_cell, health_cell, line.into()]);
         }
     }
     table
@@ -104,14 +107,14 @@ mod tests {
 
     #[test]
     fn a_bad_component_shows_its_next_step() {
-        let text = table(&[component()], false, None).render(None);
+        let text = build_table(&[component()], false, None).render(None);
         assert!(text.contains("no Postgres server") && text.contains("next: start it"), "{text}");
     }
 
     #[test]
     fn a_component_as_json() {
         assert_eq!(
-            super::super::json::tests::compact(&HealthJson::from(&component())),
+            super::super::json::tests::to_compact_json(&HealthJson::from(&component())),
             r#"{"name":"database","health":"bad","message":"no Postgres server","next":"start it","details":{}}"#
         );
     }

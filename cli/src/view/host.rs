@@ -1,6 +1,9 @@
-//! Prints hosts as a table or as JSON. A host's lease is the time for which it counts as present after its last contact, and its
-//! gateway is the node that it is connected to. A cordoned host takes no new runners, and a draining one also moves its runners
-//! away.
+//! Prints hosts as a table or as JSON. A host is a machine that executes runners, which are the commands that the cluster runs.
+//! The host agent is Stratavore's daemon on that machine.
+//!
+//! A host's *lease* is how long the host may stay silent before the cluster considers it unreachable. Its *gateway* is the
+//! cluster node that it is connected to. A *joined* host has been added to the cluster but has not connected yet. A *cordoned*
+//! host takes no new runners. A *draining* host takes none either, and its runners are being moved away.
 
 use std::collections::BTreeMap;
 
@@ -22,27 +25,28 @@ pub(crate) struct HostJson {
     state: &'static str,
     cordoned: bool,
     labels: BTreeMap<String, String>,
-    /// How much room the host has. A runner takes one slot by default.
+    /// The host's capacity for runners. A runner takes one slot by default.
     slots: u32,
     slots_used: u32,
     boot_id: Option<String>,
     lease_ms_left: Option<i64>,
     gateway: Option<String>,
     runners: u32,
-    /// The abilities that the host's agent has found, such as `cgroup2`.
+    /// The capabilities that the host agent has detected on the machine, such as `cgroup2`.
     features: Vec<String>,
-    /// "bounded" for a lease that expires, "unbounded" for a cluster's only host, and "bounding" while it changes from unbounded
-    /// to bounded (rule P13 in docs/protocol.md).
+    /// The kind of lease (rule P13 in docs/protocol.md). A "bounded" lease can expire. An "unbounded" lease never expires, and is
+    /// used when the cluster has just one host. "bounding" is the transition from unbounded to bounded.
     lease: Option<String>,
     draining: bool,
-    /// Whether the cluster was restored from a backup that is older than the host's join. The cluster does not admit such a host (rule
-    /// P30).
+    /// Whether the cluster was restored from a backup that was made before this host joined. The cluster refuses such a host
+    /// (rule P30).
     forgotten: bool,
-    /// The memory available to the cgroup that the host's agent runs in.
+    /// The host's total memory. If a cgroup limits the host agent or its runners to less, this is the smallest such limit.
     memory_bytes: u64,
     memory_pressure: bool,
+    /// The host's countable resources, such as GPUs, by name.
     resources: BTreeMap<String, ResourceUseJson>,
-    /// Tags that keep away every runner whose launch does not tolerate them.
+    /// Tags that keep runners away. A runner is placed here only if it was launched with a toleration for each tag.
     taints: Vec<String>,
 }
 
@@ -58,14 +62,14 @@ type ResourceUses = BTreeMap<String, v1::ResourceUse>;
 ///
 /// # Errors
 /// Fails when stdout is closed.
-pub(crate) fn print_shared(output: Output, shared: &ResourceUses) -> Result<()> {
+pub(crate) fn print_shared_resources(output: Output, shared: &ResourceUses) -> Result<()> {
     let json = shared
         .iter()
         .map(|(name, usage)| serde_json::json!({ "name": name, "total": usage.total, "used": usage.used }));
-    super::list(output, "SharedResourceList", json.collect(), || {
+    super::print_list(output, "SharedResourceList", json.collect(), || {
         let mut table = Table::new(&["RESOURCE", "USED", "TOTAL"]);
         for (name, usage) in shared {
-            table.row(vec![
+            table.add_row(vec![
                 name.as_str().into(),
                 usage.used.to_string().into(),
                 usage.total.to_string().into(),
@@ -80,7 +84,7 @@ impl From<&v1::Host> for HostJson {
         Self {
             id: host.id.clone(),
             name: host.name.clone(),
-            state: state_word(host.state()),
+            state: state_name(host.state()),
             cordoned: host.cordoned,
             labels: host.labels.clone().into_iter().collect(),
             slots: host.slots,
@@ -110,11 +114,13 @@ impl From<&v1::Host> for HostJson {
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, hosts: &[v1::Host], verbose: bool) -> Result<()> {
-    super::list(output, "HostList", hosts.iter().map(HostJson::from).collect(), || table(hosts, verbose))
+    super::print_list(output, "HostList", hosts.iter().map(HostJson::from).collect(), || {
+        build_table(hosts, verbose)
+    })
 }
 
-/// The table of hosts.
-pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
+/// Builds the table of hosts.
+pub(crate) fn build_table(hosts: &[v1::Host], verbose: bool) -> Table {
     let verbose = verbose || super::format::is_wide();
     let mut headers = vec!["HOST", "ID", "STATE", "SLOTS", "RUNNERS", "LEASE", "GATEWAY"];
     if verbose {
@@ -125,11 +131,10 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
     headers.extend(has_resources.then_some("RESOURCES"));
     headers.extend(has_taints.then_some("TAINTS"));
     headers.push("LABELS");
-    // A complete table never truncates a cell or drops a column.
-    let mut table = Table::new(&headers).complete(verbose);
+    let mut table = Table::new(&headers).never_truncate(verbose);
     for host in hosts {
         let lease = match (host.state(), host.lease_ms_left) {
-            (_, Some(ms)) => time::span(ms),
+            (_, Some(ms_left)) => time::format_duration(ms_left),
             (HostState::Ready, None) if host.lease.is_empty() => "unbounded".to_owned(),
             (HostState::Ready, None) => host.lease.clone(),
             (_, None) => "-".to_owned(),
@@ -144,8 +149,8 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
             if host.gateway.is_empty() { Cell::styled(QUIET, "-") } else { host.gateway.as_str().into() },
         ];
         if verbose {
-            row.push(memory(host).into());
-            row.push(time::age(host.joined_at_unix_ms).into());
+            row.push(format_memory(host).into());
+            row.push(time::format_age(host.joined_at_unix_ms).into());
             row.push(host.agent_version.as_str().into());
             row.push(host.features.join(",").into());
         }
@@ -155,7 +160,7 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
         row.extend(has_taints.then(|| host.taints.join(" ").into()));
         let labels: BTreeMap<&String, &String> = host.labels.iter().collect();
         row.push(labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ").into());
-        table.row(row);
+        table.add_row(row);
     }
     table
 }
@@ -169,24 +174,25 @@ fn state_cell(host: &v1::Host) -> Cell {
         HostState::Removed => QUIET,
         HostState::Unspecified => PLAIN,
     };
-    Cell::styled(style, state_text(host))
+    Cell::styled(style, format_state(host))
 }
 
 /// Returns the host's state, followed by the conditions that keep new runners away, as in `ready,cordoned`.
-pub(crate) fn state_text(host: &v1::Host) -> String {
-    let cordoned = match (host.draining, host.cordoned) {
+pub(crate) fn format_state(host: &v1::Host) -> String {
+    let cordon_suffix = match (host.draining, host.cordoned) {
         (true, _) => ",draining",
         (false, true) => ",cordoned",
         (false, false) => "",
     };
-    // The cluster does not admit a forgotten host, so it does not know that host's real state.
-    let state = if host.forgotten { "forgotten" } else { state_word(host.state()) };
-    let pressure = if host.memory_pressure && host.state() == HostState::Ready { ",low-memory" } else { "" };
-    format!("{state}{cordoned}{pressure}")
+    // The cluster refuses a forgotten host, so it does not know that host's real state.
+    let state = if host.forgotten { "forgotten" } else { state_name(host.state()) };
+    let pressure_suffix =
+        if host.memory_pressure && host.state() == HostState::Ready { ",low-memory" } else { "" };
+    format!("{state}{cordon_suffix}{pressure_suffix}")
 }
 
 /// Formats a host's total memory.
-pub(crate) fn memory(host: &v1::Host) -> String {
+pub(crate) fn format_memory(host: &v1::Host) -> String {
     match host.memory_bytes >> 20 {
         mib @ 0..10_240 => format!("{mib} MiB"),
         mib => format!("{} GiB", mib >> 10),
@@ -194,7 +200,7 @@ pub(crate) fn memory(host: &v1::Host) -> String {
 }
 
 /// Returns the name of a state, as tables and JSON show it.
-pub(crate) fn state_word(state: HostState) -> &'static str {
+pub(crate) fn state_name(state: HostState) -> &'static str {
     match state {
         HostState::Joined => "joined",
         HostState::Ready => "ready",
@@ -206,11 +212,11 @@ pub(crate) fn state_word(state: HostState) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::json::tests::compact;
+    use super::super::json::tests::to_compact_json;
     use super::*;
 
     #[test]
-    fn a_host_as_json() {
+    fn a_host_is_serialized_with_null_for_missing_values() {
         let host = v1::Host {
             id: "h123456789".to_owned(),
             name: "alpha".to_owned(),
@@ -227,7 +233,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            compact(&HostJson::from(&host)),
+            to_compact_json(&HostJson::from(&host)),
             concat!(
                 r#"{"id":"h123456789","name":"alpha","state":"ready","cordoned":false,"labels":{"zone":"a"},"#,
                 r#""slots":1000,"slots_used":3,"boot_id":"b","lease_ms_left":14000,"gateway":"1","runners":3,"#,
@@ -235,17 +241,19 @@ mod tests {
                 r#""memory_bytes":0,"memory_pressure":false,"resources":{},"taints":[]}"#
             )
         );
-        let unknown = HostJson::from(&v1::Host::default());
-        assert!(compact(&unknown).contains(r#""boot_id":null,"lease_ms_left":null,"gateway":null"#));
+        let empty_host = HostJson::from(&v1::Host::default());
+        assert!(
+            to_compact_json(&empty_host).contains(r#""boot_id":null,"lease_ms_left":null,"gateway":null"#)
+        );
     }
 
     #[test]
-    fn a_cordon_shows_beside_the_state() {
+    fn the_state_column_shows_cordoned_and_forgotten_hosts() {
         let host = v1::Host { state: HostState::Ready.into(), cordoned: true, ..Default::default() };
-        let text = anstream::adapter::strip_str(&table(&[host], false).render(None)).to_string();
+        let text = anstream::adapter::strip_str(&build_table(&[host], false).render(None)).to_string();
         assert!(text.contains("ready,cordoned") && text.contains("unbounded"), "{text}");
         let host = v1::Host { state: HostState::Joined.into(), forgotten: true, ..Default::default() };
-        let text = anstream::adapter::strip_str(&table(&[host], false).render(None)).to_string();
+        let text = anstream::adapter::strip_str(&build_table(&[host], false).render(None)).to_string();
         assert!(text.contains("forgotten") && !text.contains("joined"), "{text}");
     }
 }

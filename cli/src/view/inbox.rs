@@ -1,5 +1,6 @@
-//! Prints the inbox as text or as JSON. The inbox holds the questions that coding agents ask people: a permission to use a tool,
-//! a choice, or a plan to approve. A policy is a rule that answers such questions automatically.
+//! Prints the inbox as text or as JSON. The inbox holds the questions that coding agents ask people. A question asks for
+//! permission to use a tool, for a choice among options, or for the approval of a plan. A fourth kind, `terminal`, can only be
+//! read and answered in the coding agent's terminal. A policy is a rule that answers requests for permission automatically.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -20,8 +21,10 @@ const LISTED_LINES_MAX: usize = 20;
 #[derive(Debug, Serialize)]
 struct QuestionJson {
     id: String,
+    /// The id of the session (the conversation with a coding agent) in which the question was asked.
     session: String,
     session_name: String,
+    /// The id of the runner, which is the command that runs the session's coding agent.
     runner: String,
     project: String,
     kind: String,
@@ -31,7 +34,7 @@ struct QuestionJson {
     truncated: bool,
     choices: Vec<String>,
     state: String,
-    /// The one of `choices` that was given as the answer.
+    /// The entry of `choices` that was given as the answer.
     choice: Option<String>,
     answer_text: Option<String>,
     answered_by: Option<String>,
@@ -40,6 +43,7 @@ struct QuestionJson {
     closed_because: Option<String>,
     asked_at: Option<String>,
     answered_at: Option<String>,
+    /// Who started the session.
     started_by: String,
     /// The tool's full input. Only `inbox show` includes it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,8 +69,8 @@ impl From<Question> for QuestionJson {
             answered_by: non_empty(&question.answered_by),
             answered_through: non_empty(&question.answered_through),
             closed_because: non_empty(&question.closed_because),
-            asked_at: time::rfc3339(question.asked_at_unix_ms),
-            answered_at: time::rfc3339(question.answered_at_unix_ms),
+            asked_at: time::format_rfc3339(question.asked_at_unix_ms),
+            answered_at: time::format_rfc3339(question.answered_at_unix_ms),
             started_by: question.started_by,
             input: None,
         }
@@ -74,46 +78,49 @@ impl From<Question> for QuestionJson {
 }
 
 /// Describes the kind of question, as a phrase that follows the session's name.
-pub(crate) fn what_it_wants(question: &Question) -> String {
+pub(crate) fn describe_request(question: &Question) -> String {
     match question.kind.as_str() {
         "tool" => one_line(&format!("wants to use {}", question.tool)),
         "plan" => "has a plan".into(),
-        "terminal" => "waits at its terminal".into(),
+        "terminal" => "waits for an answer in its terminal".into(),
         _ => "asks".into(),
     }
 }
 
 /// Describes the outcome of a question that is no longer open.
-pub(crate) fn outcome(question: &Question) -> String {
-    let who = match question.answered_through.as_str() {
+pub(crate) fn describe_outcome(question: &Question) -> String {
+    let answer_source = match question.answered_through.as_str() {
         "terminal" => "at the terminal".into(),
         through => format!("by {} ({through})", question.answered_by),
     };
     let parts = [&question.choice, &question.answer_text].into_iter().filter(|part| !part.is_empty());
-    let answer = parts.fold(format!("answered {who}"), |text, part| format!("{text}: {part}"));
+    let answer = parts.fold(format!("answered {answer_source}"), |text, part| format!("{text}: {part}"));
     one_line(&match question.state.as_str() {
         "closed" => format!("closed: {}", question.closed_because),
-        "sent" => format!("{answer}; sent, and the program has not confirmed it yet"),
+        "sent" => format!("{answer}; sent, but the coding agent has not confirmed it yet"),
         _ => answer,
     })
 }
 
-/// Formats a question. Every line of the agent's text is prefixed with a bar, so that it cannot be mistaken for this program's
-/// output.
-fn question_text(question: &Question, lines_max: usize) -> String {
+/// Formats a question. Every line of the coding agent's text is prefixed with `|`, so that it cannot be mistaken for the CLI's
+/// own output.
+fn format_question(question: &Question, lines_max: usize) -> String {
     let Question { id, session_name, project, .. } = question;
     let style = if question.state == "open" { CAUTION } else { QUIET };
-    let age = time::age(question.asked_at_unix_ms);
-    let mut text =
-        format!("{}  {session_name} ({project}) {}, {age} ago\n", paint(style, id), what_it_wants(question));
+    let age = time::format_age(question.asked_at_unix_ms);
+    let mut text = format!(
+        "{}  {session_name} ({project}) {}, {age} ago\n",
+        paint(style, id),
+        describe_request(question)
+    );
     for line in question.text.lines().take(lines_max) {
         text += &format!("  | {}\n", one_line(line));
     }
     if question.truncated || question.text.lines().count() > lines_max {
-        text += &format!("  there is more: stratavore inbox show {id}\n");
+        text += &format!("  there is more text; run `stratavore inbox show {id}` to read it\n");
     }
     let footer = match question.kind.as_str() {
-        _ if question.state != "open" => outcome(question),
+        _ if question.state != "open" => describe_outcome(question),
         "terminal" => format!("stratavore attach {session_name}"),
         "options" => {
             let options = (1..)
@@ -122,18 +129,18 @@ fn question_text(question: &Question, lines_max: usize) -> String {
             format!("{}stratavore inbox answer {id} NUMBER, or --text TEXT", options.collect::<String>())
         }
         _ => one_line(&format!(
-            "stratavore inbox answer {id} {}, or --text WHY_NOT",
+            "stratavore inbox answer {id} {}, or --text REASON_TO_DENY",
             question.choices.join("|")
         )),
     };
     format!("{text}  {footer}\n")
 }
 
-/// Prints a list of questions. `more` is the number of further questions that the node left out.
+/// Prints a list of questions. `omitted_count` is the number of further questions that the server left out.
 ///
 /// # Errors
 /// Fails when stdout is closed.
-pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<()> {
+pub(crate) fn print_list(output: Output, questions: &[Question], omitted_count: u32) -> Result<()> {
     match output {
         Output::Json => {
             json::print(&json::List::new(
@@ -143,12 +150,14 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
         }
         Output::Table if questions.is_empty() => super::print_message("nobody waits for an answer"),
         Output::Table => {
-            let texts = questions.iter().map(|question| question_text(question, LISTED_LINES_MAX));
+            let texts = questions.iter().map(|question| format_question(question, LISTED_LINES_MAX));
             super::print(&texts.collect::<Vec<_>>().join("\n"))?;
         }
     }
-    if more > 0 {
-        super::print_message(&format!("{more} more are left out; choose with --project or --session"));
+    if omitted_count > 0 {
+        super::print_message(&format!(
+            "{omitted_count} more questions are not shown; narrow the list with --project or --session"
+        ));
     }
     Ok(())
 }
@@ -160,10 +169,15 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
 pub(crate) fn print_change(output: Output, question: &Question) -> Result<()> {
     match output {
         Output::Json => json::print_line(&QuestionJson::from(question.clone())),
-        Output::Table if question.state == "open" => super::print(&question_text(question, LISTED_LINES_MAX)),
-        Output::Table => {
-            super::print(&format!("{}  {} {}\n", question.id, question.session_name, outcome(question)))
+        Output::Table if question.state == "open" => {
+            super::print(&format_question(question, LISTED_LINES_MAX))
         }
+        Output::Table => super::print(&format!(
+            "{}  {} {}\n",
+            question.id,
+            question.session_name,
+            describe_outcome(question)
+        )),
     }
 }
 
@@ -171,10 +185,10 @@ pub(crate) fn print_change(output: Output, question: &Question) -> Result<()> {
 ///
 /// # Errors
 /// Fails when stdout is closed.
-pub(crate) fn show(output: Output, response: GetQuestionResponse) -> Result<()> {
+pub(crate) fn print_in_full(output: Output, response: GetQuestionResponse) -> Result<()> {
     let mut question = response.question.unwrap_or_default();
-    // The full text comes from the session's host. `problem` says why the host could not be asked.
-    let is_cut = question.truncated && !response.problem.is_empty();
+    // The full text comes from the session's host. If the host could not be reached, `response.problem` says why.
+    let is_text_incomplete = question.truncated && !response.problem.is_empty();
     if response.problem.is_empty() {
         (question.text, question.truncated) = (response.full_text, false);
     }
@@ -184,10 +198,11 @@ pub(crate) fn show(output: Output, response: GetQuestionResponse) -> Result<()> 
             json::print(&json::List::new("QuestionList", vec![QuestionJson { input, ..question.into() }]))?;
         }
         Output::Table => {
-            super::print(&question_text(&Question { truncated: false, ..question }, usize::MAX))?
+            // Clear `truncated`, or the output would suggest `inbox show`, which is the command that is running.
+            super::print(&format_question(&Question { truncated: false, ..question }, usize::MAX))?
         }
     }
-    if is_cut {
+    if is_text_incomplete {
         super::print_message(&one_line(&format!("only the beginning is shown: {}", response.problem)));
     }
     Ok(())
@@ -197,27 +212,30 @@ pub(crate) fn show(output: Output, response: GetQuestionResponse) -> Result<()> 
 ///
 /// # Errors
 /// Fails when stdout is closed.
-pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
+pub(crate) fn print_policies(output: Output, policies: &[Policy]) -> Result<()> {
     let items = policies.iter().map(|policy| {
         json!({
             "id": policy.id, "project": non_empty(&policy.project), "tool": policy.tool, "pattern": non_empty(&policy.pattern),
             "choice": policy.choice, "created_by": policy.created_by, "active": policy.active,
-            "created_at": time::rfc3339(policy.created_at_unix_ms),
+            "created_at": time::format_rfc3339(policy.created_at_unix_ms),
         })
     });
-    super::list(output, "PolicyList", items.collect(), || {
-        let mut table = Table::new(&["POLICY", "PROJECT", "ANSWER", "TOOL", "BY", "PATTERN"]).wrapping();
+    super::print_list(output, "PolicyList", items.collect(), || {
+        let mut table =
+            Table::new(&["POLICY", "PROJECT", "ANSWER", "TOOL", "BY", "PATTERN"]).wrap_last_column();
         for policy in policies {
-            // A policy applies only while its creator has the role that is needed to answer.
-            let by = if policy.active {
+            // A policy is active only while its creator has a role that allows answering questions.
+            let creator = if policy.active {
                 policy.created_by.clone()
             } else {
-                format!("{} (lacks the role)", policy.created_by)
+                format!("{} (no longer allowed to answer)", policy.created_by)
             };
             let [project, pattern] = [&policy.project, &policy.pattern]
                 .map(|text| non_empty(text).unwrap_or_else(|| "(any)".into()));
-            table.row(
-                [&policy.id, &project, &policy.choice, &policy.tool, &by, &pattern].map(Into::into).into(),
+            table.add_row(
+                [&policy.id, &project, &policy.choice, &policy.tool, &creator, &pattern]
+                    .map(Into::into)
+                    .into(),
             );
         }
         table

@@ -1,11 +1,11 @@
-//! Prints JSON output, and defines the envelope with `apiVersion` and `kind` that wraps every result.
+//! Prints JSON output, and defines the *envelope*: the fields `apiVersion` and `kind`, with which every result begins.
 
 use serde::Serialize;
 
 use super::{format, print as print_text};
 use crate::errors::{Exit, Failure, Result};
 
-/// The version of the JSON output. Within a version, fields may be added, but none may change or disappear.
+/// The version of the JSON output. Within a version, new fields can be added, but existing fields must not change or disappear.
 pub(crate) const API_VERSION: &str = "stratavore.v1";
 
 /// A list in its envelope: `{"apiVersion":"stratavore.v1","kind":"RunnerList","items":[…]}`.
@@ -18,13 +18,13 @@ pub(crate) struct List<T> {
 }
 
 impl<T: Serialize> List<T> {
-    /// A list of `kind`.
+    /// Wraps `items` in an envelope. `kind` names the type of the list, such as `RunnerList`.
     pub(crate) fn new(kind: &'static str, items: Vec<T>) -> Self {
         Self { api_version: API_VERSION, kind, items }
     }
 }
 
-/// One object, whose fields follow those of the envelope: `{"apiVersion":"stratavore.v1","kind":"Status",…}`.
+/// One object in its envelope. The object's fields come after `kind`: `{"apiVersion":"stratavore.v1","kind":"Status",…}`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Object<T> {
     #[serde(rename = "apiVersion")]
@@ -35,32 +35,32 @@ pub(crate) struct Object<T> {
 }
 
 impl<T: Serialize> Object<T> {
-    /// An object of `kind`.
+    /// Wraps `fields` in an envelope. `kind` names the type of the object, such as `Status`.
     pub(crate) fn new(kind: &'static str, fields: T) -> Self {
         Self { api_version: API_VERSION, kind, fields }
     }
 }
 
-/// Prints a complete result as indented JSON. If the option `-o` names another format, the JSON is converted to that.
+/// Prints a complete result as indented JSON, or in the format that the user chose with `-o`, such as YAML.
 ///
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print<T: Serialize>(value: &T) -> Result<()> {
     print_text(
         &serde_json::to_string_pretty(value)
-            .and_then(|json| format::answer(&json))
+            .and_then(|json| format::convert_result(&json))
             .map_err(serialization_failure)?,
     )
 }
 
-/// Prints one record of a stream as JSON on one line. If the option `-o` names another format, the JSON is converted to that.
+/// Prints one record of a streamed result as a line of JSON, or in the format that the user chose with `-o`.
 ///
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print_line<T: Serialize>(value: &T) -> Result<()> {
     print_text(
         &serde_json::to_string(value)
-            .and_then(|json| format::record(&json))
+            .and_then(|json| format::convert_stream_record(&json))
             .map_err(serialization_failure)?,
     )
 }
@@ -79,14 +79,14 @@ pub(crate) mod tests {
     use super::*;
 
     /// The value as compact JSON, to compare with a hand-written line.
-    pub(crate) fn compact<T: Serialize>(value: &T) -> String {
+    pub(crate) fn to_compact_json<T: Serialize>(value: &T) -> String {
         serde_json::to_string(value).unwrap()
     }
 
     #[test]
-    fn lists_and_objects_are_versioned() {
+    fn lists_and_objects_begin_with_api_version_and_kind() {
         assert_eq!(
-            compact(&List::new("XList", vec![1, 2])),
+            to_compact_json(&List::new("XList", vec![1, 2])),
             r#"{"apiVersion":"stratavore.v1","kind":"XList","items":[1,2]}"#
         );
         #[derive(Serialize)]
@@ -94,7 +94,7 @@ pub(crate) mod tests {
             a: u8,
         }
         assert_eq!(
-            compact(&Object::new("X", Fields { a: 1 })),
+            to_compact_json(&Object::new("X", Fields { a: 1 })),
             r#"{"apiVersion":"stratavore.v1","kind":"X","a":1}"#
         );
     }

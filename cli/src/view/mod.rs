@@ -31,7 +31,7 @@ use serde::Serialize;
 
 use crate::args::Output;
 use crate::errors::Result;
-use crate::program;
+use crate::suggested_commands;
 use table::Table;
 
 /// Prints `text` to stdout. Colours are removed unless stdout is a terminal that should show them.
@@ -45,26 +45,27 @@ pub(crate) fn print(text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Prints a one-line message for the user to stderr. A command that the message suggests is rewritten with the program path and the
-/// cluster options that the user typed.
+/// Prints a one-line message for the user to stderr. If the message suggests a `stratavore` command, that command is adapted so
+/// that the user can copy it: it gets the program path that the user typed, and the user's options that select the cluster.
 pub(crate) fn print_message(text: &str) {
-    // A message that cannot be written is no reason to fail.
+    // The command should not fail just because a message cannot be written.
     let mut stderr = anstream::stderr().lock();
-    drop(writeln!(stderr, "{}", program::adapt_suggestions(text)));
+    drop(writeln!(stderr, "{}", suggested_commands::adapt_suggestions(text)));
 }
 
-/// Prints a list: as a table, or as `{"apiVersion", "kind", "items"}`.
+/// Prints a list in the format that `output` selects: a table, or a JSON object with the fields `apiVersion`, `kind` and `items`.
+/// `kind` names the type of the list, such as `ProjectList`.
 ///
 /// # Errors
 /// Fails when stdout is closed.
-pub(crate) fn list<T: Serialize>(
+pub(crate) fn print_list<T: Serialize>(
     output: Output,
     kind: &'static str,
     items: Vec<T>,
-    table: impl FnOnce() -> Table,
+    build_table: impl FnOnce() -> Table,
 ) -> Result<()> {
     match output {
-        Output::Table => print(&table().render(table::stdout_columns())),
+        Output::Table => print(&build_table().render(table::stdout_width())),
         Output::Json => json::print(&json::List::new(kind, items)),
     }
 }

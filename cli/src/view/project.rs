@@ -1,4 +1,5 @@
-//! Prints projects as a table or as JSON.
+//! Prints projects as a table or as JSON. A project is a named directory with a default command and quotas. Its *runners* are the
+//! commands that the cluster runs for it.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -16,11 +17,11 @@ pub(crate) struct ProjectJson {
     path: String,
     command: Vec<String>,
     max_runners: u32,
-    /// The project's relative share of a full cluster.
+    /// When the cluster has no free capacity, projects share it in proportion to their weights.
     weight: u32,
-    /// The number of live runners.
+    /// The number of the project's runners that have not ended.
     runners: u32,
-    /// The kind of agent program of its sessions; empty if that is inferred from the command.
+    /// The coding agent that the project uses, such as Claude Code; empty if it is inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     agent: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -29,7 +30,7 @@ pub(crate) struct ProjectJson {
     description: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     quotas: Vec<serde_json::Value>,
-    /// The minimum isolation of its runners, unless that is the default, `process`.
+    /// How strongly the project's runners must at least be isolated on their host. `None` for the default level, `process`.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolation: Option<&'static str>,
 }
@@ -57,20 +58,19 @@ impl From<&v1::Project> for ProjectJson {
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, projects: &[v1::Project], verbose: bool) -> Result<()> {
-    super::list(output, "ProjectList", projects.iter().map(ProjectJson::from).collect(), || {
-        table(projects, verbose)
+    super::print_list(output, "ProjectList", projects.iter().map(ProjectJson::from).collect(), || {
+        build_table(projects, verbose)
     })
 }
 
-fn table(projects: &[v1::Project], verbose: bool) -> Table {
+fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
     let verbose = verbose || super::format::is_wide();
     let mut headers = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
     if verbose {
         headers.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION"]);
     }
     headers.push("COMMAND");
-    // A complete table is never truncated to fit the terminal.
-    let mut table = Table::new(&headers).complete(verbose);
+    let mut table = Table::new(&headers).never_truncate(verbose);
     for project in projects {
         let command = super::runner::command_line(&project.command);
         let mut row: Vec<Cell> = vec![
@@ -80,30 +80,30 @@ fn table(projects: &[v1::Project], verbose: bool) -> Table {
             project.path.as_str().into(),
         ];
         if verbose {
-            row.push(time::age(project.created_at_unix_ms).into());
+            row.push(time::format_age(project.created_at_unix_ms).into());
             row.push(project.weight.max(1).to_string().into());
             let texts = [&project.time_zone, &project.description];
             row.extend(texts.map(|text| if text.is_empty() { "-" } else { text }.into()));
             row.push(isolation::non_default_name(project.isolation()).unwrap_or("process").into());
         }
         row.push(command.into());
-        table.row(row);
+        table.add_row(row);
     }
     table
 }
 
 fn runner_count_cell(project: &v1::Project) -> Cell {
-    let full = project.runners >= project.max_runners;
-    Cell::styled(if full { CAUTION } else { PLAIN }, project.runners.to_string())
+    let is_at_limit = project.runners >= project.max_runners;
+    Cell::styled(if is_at_limit { CAUTION } else { PLAIN }, project.runners.to_string())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::json::tests::compact;
+    use super::super::json::tests::to_compact_json;
     use super::*;
 
     #[test]
-    fn a_project_as_json() {
+    fn json_omits_empty_fields_and_defaults_the_weight_to_one() {
         let project = v1::Project {
             name: "demo".to_owned(),
             path: "/srv/demo".to_owned(),
@@ -115,7 +115,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            compact(&ProjectJson::from(&project)),
+            to_compact_json(&ProjectJson::from(&project)),
             r#"{"name":"demo","path":"/srv/demo","command":["claude"],"max_runners":5,"weight":1,"runners":2}"#
         );
     }

@@ -1,5 +1,6 @@
-//! Prints the output of `quotas` (limits and their use) and of `resources` (what each project has reserved), as tables or as
-//! JSON.
+//! Prints the output of `stratavore quotas` (limits and their use) and of `stratavore resources` (what each project has
+//! reserved), as tables or as JSON. A runner is one command that the cluster runs. On its host it reserves CPU, memory and slots
+//! (units of room for runners).
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ struct ListWithExtra<T> {
     #[serde(flatten)]
     list: List<T>,
     #[serde(flatten)]
-    rest: Value,
+    extra: Value,
 }
 
 pub(super) fn quota_json(quota: &v1::Quota) -> Value {
@@ -26,11 +27,11 @@ pub(super) fn quota_json(quota: &v1::Quota) -> Value {
 }
 
 /// Formats thousandths of a CPU core as a number of cores, without trailing zeros.
-pub(super) fn cores(milli: u64) -> String {
+pub(super) fn format_cores(milli: u64) -> String {
     format!("{}.{:03}", milli / 1000, milli % 1000).trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-pub(super) fn memory(bytes: u64) -> String {
+pub(super) fn format_memory(bytes: u64) -> String {
     match bytes.div_ceil(1 << 20) {
         0 => "0".into(),
         mib if mib.is_multiple_of(1024) => format!("{} GiB", mib / 1024),
@@ -43,51 +44,51 @@ pub(super) fn memory(bytes: u64) -> String {
 ///
 /// # Errors
 /// Fails when stdout is closed.
-pub(crate) fn print(output: Output, answer: &v1::ListProjectsResponse) -> Result<()> {
+pub(crate) fn print(output: Output, response: &v1::ListProjectsResponse) -> Result<()> {
     if output == Output::Json {
-        let list = List::new("ProjectList", answer.projects.iter().map(ProjectJson::from).collect());
-        let global: Vec<_> = answer.global_quotas.iter().map(quota_json).collect();
-        return json::print(&ListWithExtra { list, rest: json!({"global_quotas": global}) });
+        let list = List::new("ProjectList", response.projects.iter().map(ProjectJson::from).collect());
+        let global: Vec<_> = response.global_quotas.iter().map(quota_json).collect();
+        return json::print(&ListWithExtra { list, extra: json!({"global_quotas": global}) });
     }
-    // A complete table never truncates cells or drops columns.
-    let mut table = Table::new(&["PROJECT", "QUOTA", "USED", "LIMIT"]).complete(true);
-    answer.global_quotas.iter().for_each(|quota| table.row(row("(global)", quota)));
-    for project in &answer.projects {
-        // Nodes of the first release send no list of quotas, only `max_runners`.
+    let mut table = Table::new(&["PROJECT", "QUOTA", "USED", "LIMIT"]).never_truncate(true);
+    response.global_quotas.iter().for_each(|quota| table.add_row(quota_row("(global)", quota)));
+    for project in &response.projects {
+        // Old server versions send no list of quotas, only `max_runners`.
         if project.quotas.is_empty() {
             let (limit, used) = (project.max_runners.into(), project.runners.into());
-            table.row(row(
+            table.add_row(quota_row(
                 &project.name,
                 &v1::Quota { name: "max-runners".into(), limit, used, scope: String::new() },
             ));
         }
-        project.quotas.iter().for_each(|quota| table.row(row(&project.name, quota)));
+        project.quotas.iter().for_each(|quota| table.add_row(quota_row(&project.name, quota)));
     }
-    super::print(&table.render(table::stdout_columns()))
+    super::print(&table.render(table::stdout_width()))
 }
 
-fn row(project: &str, quota: &v1::Quota) -> Vec<Cell> {
+fn quota_row(project: &str, quota: &v1::Quota) -> Vec<Cell> {
     let format_amount = |amount: u64| match quota.name.as_str() {
-        "max-cpu" => cores(amount),
-        "max-memory" => memory(amount),
+        "max-cpu" => format_cores(amount),
+        "max-memory" => format_memory(amount),
         _ => amount.to_string(),
     };
     let style = if quota.used >= quota.limit { CAUTION } else { PLAIN };
     let used = Cell::styled(style, format_amount(quota.used));
+    // The scope `file` means that the project's file `.stratavore.yaml` sets this quota.
     let source = if quota.scope == "file" { " (.stratavore.yaml)" } else { "" };
     vec![project.into(), quota.name.as_str().into(), used, (format_amount(quota.limit) + source).into()]
 }
 
-pub(crate) fn sum(all: impl Iterator<Item = Resources>) -> Resources {
-    all.fold(Resources::default(), |sum, one| Resources {
-        runners: sum.runners.saturating_add(one.runners),
-        slots: sum.slots.saturating_add(one.slots),
-        cpu_milli: sum.cpu_milli.saturating_add(one.cpu_milli),
-        memory_bytes: sum.memory_bytes.saturating_add(one.memory_bytes),
+pub(crate) fn sum_resources(resources: impl Iterator<Item = Resources>) -> Resources {
+    resources.fold(Resources::default(), |total, item| Resources {
+        runners: total.runners.saturating_add(item.runners),
+        slots: total.slots.saturating_add(item.slots),
+        cpu_milli: total.cpu_milli.saturating_add(item.cpu_milli),
+        memory_bytes: total.memory_bytes.saturating_add(item.memory_bytes),
     })
 }
 
-/// Prints what each project has reserved, and the total that the ready hosts offer.
+/// Prints what each project has reserved. `offered` is the total capacity of the hosts that are ready to take runners.
 ///
 /// # Errors
 /// Fails when stdout is closed.
@@ -105,14 +106,15 @@ pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered:
             })
         };
         let Resources { slots, cpu_milli, memory_bytes, .. } = offered;
-        let rest = json!({"hosts": {"slots": slots, "cpu_milli": cpu_milli, "memory_bytes": memory_bytes}});
+        let extra = json!({"hosts": {"slots": slots, "cpu_milli": cpu_milli, "memory_bytes": memory_bytes}});
         return json::print(&ListWithExtra {
             list: List::new("ResourceList", projects.iter().map(item).collect()),
-            rest,
+            extra,
         });
     }
-    let mut table = Table::new(&["PROJECT", "PLACED", "WAITING", "SLOTS", "CPU", "MEMORY"]).complete(true);
-    // Without `waiting`, the columns PLACED and WAITING stay empty.
+    let mut table =
+        Table::new(&["PROJECT", "PLACED", "WAITING", "SLOTS", "CPU", "MEMORY"]).never_truncate(true);
+    // If `waiting` is `None`, the columns PLACED and WAITING stay empty.
     let mut add_row = |name: &str, waiting: Option<u64>, resources: Resources| {
         let [placed, waiting] =
             waiting.map(|waiting| [resources.runners, waiting].map(|n| n.to_string())).unwrap_or_default();
@@ -121,13 +123,17 @@ pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered:
             placed,
             waiting,
             resources.slots.to_string(),
-            cores(resources.cpu_milli),
-            memory(resources.memory_bytes),
+            format_cores(resources.cpu_milli),
+            format_memory(resources.memory_bytes),
         ];
-        table.row(cells.into_iter().map(Cell::from).collect());
+        table.add_row(cells.into_iter().map(Cell::from).collect());
     };
     projects.iter().for_each(|project| add_row(&project.name, Some(waiting(project)), reserved(project)));
-    add_row("(total)", Some(projects.iter().map(waiting).sum()), sum(projects.iter().map(reserved)));
+    add_row(
+        "(total)",
+        Some(projects.iter().map(waiting).sum()),
+        sum_resources(projects.iter().map(reserved)),
+    );
     add_row("(ready hosts)", None, offered);
-    super::print(&table.render(table::stdout_columns()))
+    super::print(&table.render(table::stdout_width()))
 }

@@ -1,6 +1,6 @@
-//! Prints runners as a table or as JSON, and formats their states and exits for other commands. A runner can be started several
-//! times, and its epoch identifies the current start. Its restart policy (`--restart`) says whether it starts again when its
-//! command exits.
+//! Prints runners as a table or as JSON, and formats their states and exits for other parts of the CLI. A *runner* is a command
+//! that the cluster runs on one of its hosts. It can be started several times, and its *epoch* identifies the current start. Its
+//! restart policy (`--restart`) says whether it starts again when its command exits.
 
 mod detail;
 
@@ -16,9 +16,9 @@ use super::table::{Cell, Table};
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
-use crate::program::quoted;
+use crate::suggested_commands::shell_quote;
 
-/// The JSON form of a runner; `null` means not known yet.
+/// The JSON form of a runner; `null` means that a value is not known or does not apply.
 #[derive(Debug, Serialize)]
 pub(crate) struct RunnerJson {
     id: String,
@@ -31,8 +31,8 @@ pub(crate) struct RunnerJson {
     command: Vec<String>,
     /// What the runner does when its host loses contact with the cluster: `stop` or `keep`.
     on_disconnect: &'static str,
-    /// How long the runner keeps running after its host has lost contact. It is null with `--on-disconnect keep`, which has no
-    /// limit.
+    /// How long the runner keeps running after its host has lost contact with the cluster. It is null with
+    /// `--on-disconnect keep`, which has no limit.
     hold_ms: Option<u64>,
     /// The restart policy.
     restart: &'static str,
@@ -49,8 +49,9 @@ pub(crate) struct RunnerJson {
     ended_at: Option<String>,
     /// Why the runner is in its state.
     reason: Option<String>,
-    /// How the command exited before the policy last restarted it.
+    /// How the command exited in the previous start.
     last_exit: Option<ExitJson>,
+    /// How the command exited in the current start.
     exit: Option<ExitJson>,
     /// The id of the coding-agent session that the runner belongs to, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,7 +59,7 @@ pub(crate) struct RunnerJson {
     /// What the session's coding agent is doing.
     #[serde(skip_serializing_if = "Option::is_none")]
     activity: Option<String>,
-    /// "user" if the runner has a separate Unix account. The field is omitted for the default isolation.
+    /// "user" if the runner is isolated by running under a separate Unix account. Otherwise the field is omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolation: Option<&'static str>,
 }
@@ -74,7 +75,8 @@ impl From<&v1::Exit> for ExitJson {
     }
 }
 
-/// How a command ended; exactly one of code and signal is set.
+/// How a command ended. At most one of `code` and `signal` is set. `reason` is a keyword for the cause, such as `exited` or
+/// `oom`.
 #[derive(Debug, Serialize)]
 pub(crate) struct ExitJson {
     code: Option<i32>,
@@ -110,14 +112,14 @@ impl From<&v1::Runner> for RunnerJson {
             restarts: runner.restarts,
             restart_attempts: runner.restart_attempts,
             restart_limit: (runner.restart_limit != 0).then_some(runner.restart_limit),
-            not_before: time::rfc3339(runner.not_before_unix_ms),
+            not_before: time::format_rfc3339(runner.not_before_unix_ms),
             isolation: crate::args::isolation::non_default_name(spec.isolation()),
             command: spec.command,
             session: spec.session.map(|session| session.id),
             activity: non_empty(&runner.activity),
-            created_at: time::rfc3339(runner.created_at_unix_ms),
-            started_at: time::rfc3339(runner.started_at_unix_ms),
-            ended_at: time::rfc3339(runner.ended_at_unix_ms),
+            created_at: time::format_rfc3339(runner.created_at_unix_ms),
+            started_at: time::format_rfc3339(runner.started_at_unix_ms),
+            ended_at: time::format_rfc3339(runner.ended_at_unix_ms),
             reason: non_empty(&runner.reason),
             last_exit: last_exit(runner).map(ExitJson::from),
             exit: runner.exit.as_ref().map(ExitJson::from),
@@ -130,30 +132,31 @@ impl From<&v1::Runner> for RunnerJson {
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, runners: &[v1::Runner], verbose: bool) -> Result<()> {
-    super::list(output, "RunnerList", runners.iter().map(RunnerJson::from).collect(), || {
+    super::print_list(output, "RunnerList", runners.iter().map(RunnerJson::from).collect(), || {
         table(runners, verbose)
     })
 }
 
 /// The table of runners.
 pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
+    // `is_wide` is true if the user passed `-o wide`.
     let verbose = verbose || super::format::is_wide();
     let mut headers = vec!["NAME", "ID", "PROJECT", "STATE", "HOST", "AGE"];
     if verbose {
         headers.extend(["EPOCH", "PID", "RESTARTS", "BY"]);
     }
     headers.extend(["REASON", "COMMAND"]);
-    // A "complete" table truncates and drops nothing. Otherwise the optional columns are dropped in a narrow terminal.
-    let mut table = Table::new(&headers).complete(verbose).optional_columns(&["ID", "PROJECT"]);
+    // A verbose table shows every column at full width. Otherwise the optional columns are dropped in a narrow terminal.
+    let mut table = Table::new(&headers).never_truncate(verbose).optional_columns(&["ID", "PROJECT"]);
     for runner in runners {
         let state = runner.state();
         let mut row: Vec<Cell> = vec![
             runner.name.as_str().into(),
             runner.id.as_str().into(),
             runner.project.as_str().into(),
-            Cell::styled(style::of_state(state), state_word(state)),
+            Cell::styled(style::for_runner_state(state), state_word(state)),
             cell_or_dash(&runner.host),
-            time::age(runner.created_at_unix_ms).into(),
+            time::format_age(runner.created_at_unix_ms).into(),
         ];
         if verbose {
             row.extend([
@@ -165,7 +168,7 @@ pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
         }
         row.push(cell_or_dash(&reason_column(runner)));
         row.push(command_text(runner).into());
-        table.row(row);
+        table.add_row(row);
     }
     table
 }
@@ -174,8 +177,8 @@ fn cell_or_dash(text: &str) -> Cell {
     if text.is_empty() { Cell::styled(QUIET, "-") } else { text.into() }
 }
 
-/// Returns the text of the REASON column: how the runner exited, what it waits for, what its agent is doing, or how often it was
-/// restarted.
+/// Returns the text of the REASON column: how the runner exited, what it waits for, what its coding agent is doing, or how often
+/// it was restarted.
 fn reason_column(runner: &v1::Runner) -> String {
     let was_restarted = runner.restart_attempts > 0;
     match &runner.exit {
@@ -185,7 +188,7 @@ fn reason_column(runner: &v1::Runner) -> String {
         Some(exit) => exit_text(exit),
         None if is_parked(runner) => reason(runner),
         None if runner.state() == RunnerState::Pending && runner.not_before_unix_ms != 0 => {
-            next_start(runner)
+            next_start_text(runner)
         }
         None if runner.state() == RunnerState::Running
             && !matches!(runner.activity.as_str(), "" | "running") =>
@@ -198,8 +201,8 @@ fn reason_column(runner: &v1::Runner) -> String {
     }
 }
 
-/// Whether the runner is parked: a budget, a higher priority or a lack of memory made it give up its host, and it will resume
-/// automatically.
+/// Whether the runner is *parked*: it was taken off its host and will resume automatically. The cause is a spending budget, a
+/// runner with a higher priority, or a lack of memory.
 pub(crate) fn is_parked(runner: &v1::Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.activity == "parked"
 }
@@ -209,12 +212,12 @@ pub(crate) fn reason(runner: &v1::Runner) -> String {
     if is_parked(runner) { format!("parked: {}", runner.activity_detail) } else { runner.reason.clone() }
 }
 
-/// The reason of a runner that ended because it reached its limit of consecutive restarts.
-const RESTART_LIMIT: &str = "restart_limit";
+/// The value of `reason` for a runner that ended because it reached its limit of consecutive restarts.
+const RESTART_LIMIT_REASON: &str = "restart_limit";
 
 /// Whether the runner ended because it reached its limit of consecutive restarts.
 pub(crate) fn reached_restart_limit(runner: &v1::Runner) -> bool {
-    is_ended(runner) && runner.reason == RESTART_LIMIT
+    is_ended(runner) && runner.reason == RESTART_LIMIT_REASON
 }
 
 /// Formats the restart count, as in `restart 2 of 3`.
@@ -227,10 +230,10 @@ fn restart_count_text(runner: &v1::Runner) -> String {
 }
 
 /// Describes how the previous start ended and when the next one is due, as in `exited with 1; restart 2 of 3 in 4s`.
-pub(crate) fn next_start(runner: &v1::Runner) -> String {
-    let how = last_exit(runner).map_or_else(|| runner.reason.clone(), exit_text);
-    let left = time::until(runner.not_before_unix_ms);
-    format!("{how}; {} in {left}", restart_count_text(runner))
+pub(crate) fn next_start_text(runner: &v1::Runner) -> String {
+    let outcome = last_exit(runner).map_or_else(|| runner.reason.clone(), exit_text);
+    let time_left = time::format_time_until(runner.not_before_unix_ms);
+    format!("{outcome}; {} in {time_left}", restart_count_text(runner))
 }
 
 /// How the command exited in the previous start.
@@ -243,29 +246,29 @@ pub(crate) fn command_text(runner: &v1::Runner) -> String {
     command_line(runner.spec.as_ref().map(|spec| spec.command.as_slice()).unwrap_or_default())
 }
 
-/// Formats a command as it would be typed in a shell. An empty command means the host's shell.
+/// Formats a command as it would be typed in a shell. An empty command stands for the default shell on the host.
 pub(crate) fn command_line(command: &[String]) -> String {
     if command.is_empty() {
         return "$SHELL".to_owned();
     }
-    command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
+    command.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ")
 }
 
-/// Like [`exit_text`], but adds why the command could not be started.
-pub(crate) fn exit_detail(exit: &v1::Exit) -> String {
+/// Like [`exit_text`], but if the command could not be started, it adds the explanation.
+pub(crate) fn exit_text_with_detail(exit: &v1::Exit) -> String {
     if exit.detail.is_empty() { exit_text(exit) } else { format!("{}: {}", exit_text(exit), exit.detail) }
 }
 
 /// Describes how a command ended, as in `exited with 3` or `ended by signal 9 (stop_requested)`.
 pub(crate) fn exit_text(exit: &v1::Exit) -> String {
-    let how = match (exit.code, exit.signal) {
+    let outcome = match (exit.code, exit.signal) {
         (_, Some(signal)) => format!("ended by signal {signal}"),
         (Some(code), None) => format!("exited with {code}"),
         (None, None) => return exit.reason.clone(),
     };
     match exit.reason.as_str() {
-        "" | "exited" | "signaled" => how,
-        reason => format!("{how} ({reason})"),
+        "" | "exited" | "signaled" => outcome,
+        reason => format!("{outcome} ({reason})"),
     }
 }
 
@@ -284,7 +287,7 @@ pub(crate) fn state_word(state: RunnerState) -> &'static str {
     }
 }
 
-/// Whether the runner is terminated or failed.
+/// Whether the runner is terminated or failed. A `Lost` runner has not ended: its host does not answer, but it might still run.
 pub(crate) fn is_ended(runner: &v1::Runner) -> bool {
     matches!(runner.state(), RunnerState::Terminated | RunnerState::Failed)
 }

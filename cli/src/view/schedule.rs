@@ -1,4 +1,5 @@
-//! Prints schedules (launches at a later time or by a cron pattern) as a table or as JSON.
+//! Prints schedules as a table or as JSON. A schedule launches a command at a later time, either once or repeatedly by a cron
+//! pattern.
 
 use serde::Serialize;
 use stratavore_proto::v1::Schedule;
@@ -15,15 +16,15 @@ struct ScheduleJson {
     id: String,
     project: String,
     command: Vec<String>,
-    /// How many runners each launch starts.
+    /// How many copies of the command each launch starts.
     count: u32,
     /// `None` for a schedule that launches once.
     cron: Option<String>,
     time_zone: Option<String>,
-    /// `None` if it never launches again.
+    /// The time of the next launch; `None` if there will be none.
     next_at: Option<String>,
     created_by: String,
-    /// Why it launched nothing the last time.
+    /// Why the most recent launch was skipped; `None` if it was not.
     skipped: Option<String>,
 }
 
@@ -41,34 +42,35 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
                 count,
                 cron: non_empty(&cron),
                 time_zone: non_empty(&time_zone),
-                next_at: time::rfc3339(next_at_unix_ms),
+                next_at: time::format_rfc3339(next_at_unix_ms),
                 created_by,
                 skipped: non_empty(&skipped),
             }
         };
-    super::list(output, "ScheduleList", schedules.iter().cloned().map(to_json).collect(), || {
-        // Only `-o wide` shows the columns that are passed to `wide`.
+    // The closure builds the table, and is not called for JSON output.
+    super::print_list(output, "ScheduleList", schedules.iter().cloned().map(to_json).collect(), || {
+        // COUNT and BY are shown only with `-o wide`.
         let mut table =
             Table::new(&["SCHEDULE", "PROJECT", "WHEN", "NEXT IN", "SKIPPED", "COUNT", "BY", "COMMAND"])
-                .wide(&["COUNT", "BY"]);
+                .with_wide_only_columns(&["COUNT", "BY"]);
         for schedule in schedules {
             let when = if schedule.cron.is_empty() {
                 "once".into()
             } else {
                 format!("{} {}", schedule.cron, schedule.time_zone)
             };
-            let next = if schedule.next_at_unix_ms == 0 {
+            let next_in = if schedule.next_at_unix_ms == 0 {
                 "never".into()
             } else {
-                time::until(schedule.next_at_unix_ms)
+                time::format_time_until(schedule.next_at_unix_ms)
             };
             let skipped = non_empty(&schedule.skipped).unwrap_or_else(|| "-".into());
-            table.row(
+            table.add_row(
                 [
                     &schedule.id,
                     &schedule.project,
                     &when,
-                    &next,
+                    &next_in,
                     &skipped,
                     &schedule.count.to_string(),
                     &schedule.created_by,

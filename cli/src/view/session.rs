@@ -1,40 +1,50 @@
 //! Prints sessions as a table or as JSON. A session is a coding agent's conversation together with its files, which are called
-//! the tree. A turn is one message and the agent's work on it, and a checkpoint is a saved state of the tree. Text that comes from an
-//! agent is untrusted, so it is filtered before it reaches the terminal.
+//! the tree. A turn is one message and the coding agent's work on it, and a checkpoint is a saved state of the tree. A runner is
+//! one command that the cluster runs, in this case the coding agent; a session is live while it has a runner.
+//!
+//! Text that comes from a coding agent is untrusted, so it is filtered before it reaches the terminal.
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use stratavore_journal::progress::bytes;
+use stratavore_journal::progress::format_size;
 use stratavore_proto::v1::Session;
 
 use super::json::{self, Object, non_empty};
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
-use super::table::{Cell, Table, fields};
+use super::table::{Cell, Table, format_fields};
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 use crate::filter::{LogFilter, one_line};
 use crate::session::content::TranscriptMessage;
-use crate::session::{spec, summary};
+use crate::session::{latest_report, session_launch_settings};
 
 const SHORT_ID_CHARS: usize = 8;
 
 /// Converts a session to JSON, in which `null` means unknown or absent.
 pub(crate) fn to_json(session: &Session) -> Value {
-    // The summary is the latest report of the session's host.
-    let (session_spec, report) = (spec(session), summary(session));
-    let timestamp = |ms: u64| time::rfc3339(ms.try_into().unwrap_or(0));
-    // The origin says where the session's first state was copied from. For a fork, its `scope` is the id of the parent session.
+    // The report is what the session's host last said about the session.
+    let (session_spec, report) = (session_launch_settings(session), latest_report(session));
+    let timestamp = |ms: u64| time::format_rfc3339(ms.try_into().unwrap_or(0));
+    // The origin says where the session's first state was copied from. If the session is a fork (a copy of another
+    // session), the origin's `scope` is the id of that parent session.
     let parent = session_spec.origin.filter(|origin| origin.scope.parse::<uuid::Uuid>().is_ok());
     let tokens =
         json!({"input": report.input_tokens, "output": report.output_tokens, "cache": report.cache_tokens});
+    // `left_out` lists the files that the checkpoint does not contain.
     let checkpoint = non_empty(&report.checkpoint).map(|commit| {
         json!({"commit": commit, "turn": report.checkpoint_turn, "bytes": report.checkpoint_bytes,
             "taken_at": timestamp(report.checkpoint_at_ms), "left_out": report.left_out})
     });
+    // - `own_id` is the id that the coding agent itself gave the conversation.
+    // - `tree` is the path of the tree on the session's host.
+    // - `kept_apart` is explained in `details_text`.
+    // - `closed` means that the runner has ended and the host has saved all of the session's data.
+    // - `parent_runner` is the runner that started this session, if a person did not.
+    // - `ancestors` are the sessions whose budgets this session also spends.
     json!({
         "id": session.id, "name": session.name, "project": session.project, "agent": session_spec.agent,
-        "state": session.state, "detail": non_empty(&detail(session)), "until": timestamp(report.until_ms),
+        "state": session.state, "detail": non_empty(&state_detail(session)), "until": timestamp(report.until_ms),
         "runner": non_empty(&session.runner), "live": session.live, "host": non_empty(&session.host),
         "command": session.spec.as_ref().map(|spec| &spec.command), "own_id": non_empty(&report.own_id),
         "title": non_empty(&report.title), "model": non_empty(&report.model), "turns": report.turns,
@@ -45,32 +55,32 @@ pub(crate) fn to_json(session: &Session) -> Value {
         "parent": parent.map(|origin| json!({"id": origin.scope, "turn": origin.turn})),
         "excerpt": non_empty(&session.excerpt), "created_by": session.created_by,
         "parent_runner": non_empty(&session.parent_runner), "ancestors": session.ancestors,
-        "created_at": time::rfc3339(session.created_at_unix_ms), "active_at": time::rfc3339(session.active_at_unix_ms),
+        "created_at": time::format_rfc3339(session.created_at_unix_ms), "active_at": time::format_rfc3339(session.active_at_unix_ms),
     })
 }
 
 pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
-    super::list(output, "SessionList", sessions.iter().map(to_json).collect(), || {
+    super::print_list(output, "SessionList", sessions.iter().map(to_json).collect(), || {
         let mut table = Table::new(&[
             "NAME", "ID", "STATE", "HOST", "ACTIVE", "TURNS", "FILES", "TOKENS", "PROJECT", "AGENT", "MODEL",
             "BY", "LAST",
         ])
-        .wide(&["PROJECT", "AGENT", "MODEL", "BY"]);
+        .with_wide_only_columns(&["PROJECT", "AGENT", "MODEL", "BY"]);
         for session in sessions {
-            let report = summary(session);
+            let report = latest_report(session);
             let tokens =
                 report.input_tokens.saturating_add(report.output_tokens).saturating_add(report.cache_tokens);
-            table.row(vec![
+            table.add_row(vec![
                 session.name.as_str().into(),
                 short_id(session).into(),
                 state_cell(session),
                 non_empty(&session.host).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
-                time::age(session.active_at_unix_ms).into(),
+                time::format_age(session.active_at_unix_ms).into(),
                 report.turns.to_string().into(),
                 report.files_changed.to_string().into(),
                 abbreviated_count(tokens).into(),
                 session.project.as_str().into(),
-                spec(session).agent.into(),
+                session_launch_settings(session).agent.into(),
                 non_empty(&report.model).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
                 session.created_by.as_str().into(),
                 status_line(session).into(),
@@ -85,23 +95,30 @@ pub(crate) fn short_id(session: &Session) -> &str {
     session.id.get(..SHORT_ID_CHARS).unwrap_or(&session.id)
 }
 
-/// Returns the most important line about the session, for the LAST column.
+/// Returns the most important line about the session. The table shows it in the column `LAST`.
 pub(crate) fn status_line(session: &Session) -> String {
-    let report = summary(session);
-    [session.excerpt.clone(), detail(session), report.problem, report.last_sentence, report.title]
+    let report = latest_report(session);
+    // `excerpt` is the text that matched a search, and `problem` says why the session cannot be saved at the moment.
+    [session.excerpt.clone(), state_detail(session), report.problem, report.last_sentence, report.title]
         .into_iter()
         .find(|text| !text.is_empty())
         .unwrap_or_default()
 }
 
 /// Explains the state: what the session waits for, why it failed, or when it continues. Empty if there is nothing to explain.
-fn detail(session: &Session) -> String {
-    let report = summary(session);
+fn state_detail(session: &Session) -> String {
+    let report = latest_report(session);
     match session.state.as_str() {
+        // A parked session is held up by a budget, a higher priority or lack of memory. A throttled one is held up by a rate
+        // limit.
         "waiting" | "parked" | "failed" => report.detail,
         "throttled" if report.until_ms != 0 => {
             let until = report.until_ms.try_into().unwrap_or(0);
-            format!("until {}, resumes in {}", time::rfc3339(until).unwrap_or_default(), time::until(until))
+            format!(
+                "until {}, resumes in {}",
+                time::format_rfc3339(until).unwrap_or_default(),
+                time::format_time_until(until)
+            )
         }
         _ => String::new(),
     }
@@ -128,23 +145,27 @@ fn abbreviated_count(n: u64) -> String {
 
 /// Formats all details of a session, one field on each line.
 pub(crate) fn details_text(session: &Session) -> String {
-    let report = summary(session);
+    let report = latest_report(session);
     let text_if = |condition: bool, text: String| if condition { text } else { String::new() };
-    let taken = time::age(report.checkpoint_at_ms.try_into().unwrap_or(0));
-    let checkpoint =
-        format!("after turn {}, {taken} ago, {}", report.checkpoint_turn, bytes(report.checkpoint_bytes));
+    let checkpoint_age = time::format_age(report.checkpoint_at_ms.try_into().unwrap_or(0));
+    let checkpoint = format!(
+        "after turn {}, {checkpoint_age} ago, {}",
+        report.checkpoint_turn,
+        format_size(report.checkpoint_bytes)
+    );
     let rows = [
         ("name", session.name.clone()),
         ("id", session.id.clone()),
         ("project", session.project.clone()),
-        ("agent", spec(session).agent),
+        ("agent", session_launch_settings(session).agent),
         ("model", report.model),
         ("title", report.title),
         ("state", session.state.clone()),
-        ("detail", detail(session)),
+        ("detail", state_detail(session)),
         ("problem", report.problem),
         ("runner", session.runner.clone()),
         ("host", session.host.clone()),
+        // The path of the tree on that host.
         ("tree", report.tree),
         // A session has ten consecutive ports, starting at `port`.
         (
@@ -165,12 +186,17 @@ pub(crate) fn details_text(session: &Session) -> String {
         ("files changed", report.files_changed.to_string()),
         ("checkpoint", text_if(!report.checkpoint.is_empty(), checkpoint)),
         ("left out", report.left_out.join(", ")),
-        // `apart` says that there are files to salvage: the work of a host that was cut off, or the tree before a rewind.
+        // `apart` is true if the cluster keeps extra files outside the session's checkpoints. They are either what a disconnected
+        // host wrote after the session had continued elsewhere, or a backup of the tree from before the user went back to an
+        // earlier checkpoint. The row shows the command that lists them.
         ("kept apart", text_if(report.apart, format!("stratavore salvage list {}", session.name))),
         ("last", report.last_sentence),
-        ("created", format!("{} ago by {}", time::age(session.created_at_unix_ms), session.created_by)),
+        (
+            "created",
+            format!("{} ago by {}", time::format_age(session.created_at_unix_ms), session.created_by),
+        ),
     ];
-    fields(
+    format_fields(
         &rows
             .into_iter()
             .filter(|(_, text)| !text.is_empty())
@@ -179,11 +205,11 @@ pub(crate) fn details_text(session: &Session) -> String {
     )
 }
 
-/// Formats a conversation for reading. `with_turns` puts a heading before each turn.
-pub(crate) fn transcript(messages: &[TranscriptMessage], with_turns: bool) -> String {
+/// Formats a conversation for reading. `with_turn_headings` puts a heading before each turn.
+pub(crate) fn format_transcript(messages: &[TranscriptMessage], with_turn_headings: bool) -> String {
     let (mut text, mut turn) = (String::new(), 0);
     for message in messages {
-        if std::mem::replace(&mut turn, message.turn) != message.turn && with_turns {
+        if std::mem::replace(&mut turn, message.turn) != message.turn && with_turn_headings {
             text += &format!("\nturn {turn}\n");
         }
         text += &format!(

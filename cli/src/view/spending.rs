@@ -1,6 +1,7 @@
-//! Prints budgets, the bill, the price list and the providers' rate limits. A budget limits the model tokens or dollars that
-//! sessions may spend. A grant is a part of a budget that a host may spend without asking the cluster again. Dollars are stored
-//! in millionths.
+//! Prints budgets, the bill (a report of what was spent), the price list and the rate limits of model providers.
+//!
+//! A budget limits the model tokens or dollars that sessions (conversations with coding agents) can spend. A grant is a part of a
+//! budget that a session's host is allowed to spend without asking the cluster again. Money is stored in millionths of a dollar.
 
 use serde_json::{Value, json};
 use stratavore_proto::v1::{
@@ -15,9 +16,10 @@ use crate::args::Output;
 use crate::errors::Result;
 
 /// The headings of the columns by which the bill can be grouped.
-const GROUPS: [&str; 6] = ["PROJECT", "PERSON", "MODEL", "HOST", "ACCOUNT", "DAY"];
-/// The names of the numbers in a line of the bill, in the order in which [`figures`] returns them.
-const FIGURES: [&str; 9] = [
+const GROUP_HEADINGS: [&str; 6] = ["PROJECT", "PERSON", "MODEL", "HOST", "ACCOUNT", "DAY"];
+/// The names of the figures in a line of the bill, in the order in which [`bill_figures`] returns them. Estimated tokens have no
+/// exact count, and unpriced tokens belong to a model without a price.
+const FIGURE_NAMES: [&str; 9] = [
     "requests",
     "input",
     "output",
@@ -30,51 +32,52 @@ const FIGURES: [&str; 9] = [
 ];
 
 /// Formats millionths of a dollar exactly, with at least two decimals.
-pub(super) fn dollars(micro: u64) -> String {
+pub(super) fn format_dollars(micro: u64) -> String {
     format!("{}.{:0<2}", micro / 1_000_000, format!("{:06}", micro % 1_000_000).trim_end_matches('0'))
 }
 
 /// Formats an amount in the budget's unit, which is tokens or dollars.
-pub(crate) fn amount(budget: &Budget, amount: u64) -> String {
-    if budget.unit == "tokens" { amount.to_string() } else { format!("${}", dollars(amount)) }
+pub(crate) fn format_amount(budget: &Budget, amount: u64) -> String {
+    if budget.unit == "tokens" { amount.to_string() } else { format!("${}", format_dollars(amount)) }
 }
 
+/// `scope` says what the budget applies to: the whole cluster, a project, a user or a session. `action` says what happens when
+/// the budget is exhausted. `since` and `until` are the start and the end of the current period.
 fn budget_json(budget: &Budget) -> Value {
     json!({
         "scope": budget.scope, "period": budget.period, "unit": budget.unit, "amount": budget.amount,
         "spent": budget.spent, "granted": budget.granted, "exhausted": budget.exhausted, "action": budget.action,
         "time_zone": budget.time_zone,
-        "since": time::rfc3339(budget.since_unix_ms), "until": time::rfc3339(budget.until_unix_ms),
+        "since": time::format_rfc3339(budget.since_unix_ms), "until": time::format_rfc3339(budget.until_unix_ms),
     })
 }
 
-pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
+pub(crate) fn print_budgets(output: Output, budgets: &[Budget]) -> Result<()> {
     if budgets.is_empty() && output == Output::Table {
-        super::print_message("no budget; `stratavore budget set daily 50 --usd` makes one");
+        super::print_message("no budget; to create one, run `stratavore budget set daily 50 --usd`");
         return Ok(());
     }
-    super::list(output, "BudgetList", budgets.iter().map(budget_json).collect(), || {
+    super::print_list(output, "BudgetList", budgets.iter().map(budget_json).collect(), || {
         let mut table =
             Table::new(&["SCOPE", "PERIOD", "AMOUNT", "SPENT", "GRANTED", "ACTION", "RENEWS IN", "ZONE"])
-                // A complete table never cuts or drops a column.
-                .complete(true);
+                .never_truncate(true);
         for budget in budgets {
-            let in_unit = |n: u64| amount(budget, n);
+            let format_in_unit = |n: u64| format_amount(budget, n);
             let percent = budget.spent.saturating_mul(100).checked_div(budget.amount).unwrap_or(100);
-            table.row(vec![
+            table.add_row(vec![
                 budget.scope.as_str().into(),
                 budget.period.as_str().into(),
-                in_unit(budget.amount).into(),
+                format_in_unit(budget.amount).into(),
                 Cell::styled(
                     if budget.exhausted { BAD } else { PLAIN },
-                    format!("{} ({percent} %)", in_unit(budget.spent)),
+                    format!("{} ({percent} %)", format_in_unit(budget.spent)),
                 ),
-                in_unit(budget.granted).into(),
+                format_in_unit(budget.granted).into(),
                 budget.action.as_str().into(),
                 if budget.period == "total" {
                     "never".into()
                 } else {
-                    time::until(budget.until_unix_ms).into()
+                    time::format_time_until(budget.until_unix_ms).into()
                 },
                 budget.time_zone.as_str().into(),
             ]);
@@ -83,31 +86,32 @@ pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
     })
 }
 
-/// Prints the budgets, and the sessions that hold a grant or wait for one.
-pub(crate) fn explanation(output: Output, answer: &ListBudgetsResponse) -> Result<()> {
+/// Prints the budgets, and the sessions that hold a grant or wait for one. Each such session is one `BudgetUser`.
+/// Its `refusal` is the reason why the session has to wait.
+pub(crate) fn print_budgets_and_grants(output: Output, answer: &ListBudgetsResponse) -> Result<()> {
     if output == Output::Json {
-        let session = |row: &BudgetUser| {
+        let session_json = |row: &BudgetUser| {
             let granted = row.granted.map(|cost| json!({"tokens": cost.tokens, "micro_usd": cost.micro_usd}));
-            let waits = non_empty(&row.refusal);
-            json!({"name": row.session, "host": row.host, "granted": granted, "waits": waits})
+            let wait_reason = non_empty(&row.refusal);
+            json!({"name": row.session, "host": row.host, "granted": granted, "waits": wait_reason})
         };
         let budgets: Value = answer.budgets.iter().map(budget_json).collect();
-        let sessions: Value = answer.sessions.iter().map(session).collect();
+        let sessions: Value = answer.sessions.iter().map(session_json).collect();
         return json::print(&Object::new(
             "BudgetExplanation",
             json!({"budgets": budgets, "sessions": sessions}),
         ));
     }
-    budgets(output, &answer.budgets)?;
+    print_budgets(output, &answer.budgets)?;
     if answer.sessions.is_empty() {
         return super::print("no session holds a grant or waits for one\n");
     }
     let mut table =
-        Table::new(&["SESSION", "HOST", "GRANTED TOKENS", "GRANTED USD", "WAITS BECAUSE"]).wrapping();
+        Table::new(&["SESSION", "HOST", "GRANTED TOKENS", "GRANTED USD", "WAITS BECAUSE"]).wrap_last_column();
     for BudgetUser { session, host, granted, refusal } in answer.sessions.iter().cloned() {
         let granted = granted.unwrap_or_default();
-        table.row(
-            [session, host, granted.tokens.to_string(), dollars(granted.micro_usd), refusal]
+        table.add_row(
+            [session, host, granted.tokens.to_string(), format_dollars(granted.micro_usd), refusal]
                 .map(Cell::from)
                 .into(),
         );
@@ -115,8 +119,8 @@ pub(crate) fn explanation(output: Output, answer: &ListBudgetsResponse) -> Resul
     super::print(&format!("\n{}", table.render(None)))
 }
 
-/// Returns the numbers of a line of the bill, as [`FIGURES`] names them.
-pub(super) fn figures(line: &BillLine) -> [u64; 9] {
+/// Returns the figures of a line of the bill, in the order of [`FIGURE_NAMES`].
+pub(super) fn bill_figures(line: &BillLine) -> [u64; 9] {
     let usage = line.usage.unwrap_or_default();
     let other_tokens = [usage.output, usage.cache_read, usage.cache_write];
     let tokens = other_tokens.into_iter().fold(usage.input, u64::saturating_add);
@@ -133,49 +137,54 @@ pub(super) fn figures(line: &BillLine) -> [u64; 9] {
     ]
 }
 
-const fn billing(subscription: bool) -> &'static str {
-    if subscription { "subscription" } else { "api" }
+/// Usage is either covered by a subscription to the model provider, or paid per token through the provider's API.
+const fn billing_kind(is_subscription: bool) -> &'static str {
+    if is_subscription { "subscription" } else { "api" }
 }
 
-/// Returns one row of the bill: the names of its group, its kind of billing, and its figures.
-fn cells(mut group: Vec<String>, subscription: bool, [counts @ .., micro_usd]: [u64; 9]) -> Vec<String> {
-    group.push(billing(subscription).into());
-    group.extend(counts.map(|count| count.to_string()));
-    group.push(dollars(micro_usd));
-    group
+/// Returns the cells of one row of the bill: the values that it is grouped by (`group`), its kind of billing, and its figures.
+fn bill_row(group: Vec<String>, is_subscription: bool, [counts @ .., micro_usd]: [u64; 9]) -> Vec<String> {
+    let mut row = group;
+    row.push(billing_kind(is_subscription).into());
+    row.extend(counts.map(|count| count.to_string()));
+    row.push(format_dollars(micro_usd));
+    row
 }
 
-/// Prints the bill. `by` names what it is grouped by, and each line's `group` has one value for each of these names.
-pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<()> {
-    let item = |line: &BillLine| -> Value {
-        let group = by.iter().map(String::as_str).zip(line.group.iter().map(|name| json!(non_empty(name))));
-        let figures = FIGURES.into_iter().zip(figures(line).map(Value::from));
-        group.chain([("billing", billing(line.subscription).into())]).chain(figures).collect()
+/// Prints the bill. `group_by` lists the columns by which it is grouped, and each line's `group` has one value per listed column.
+pub(crate) fn print_bill(output: Output, group_by: &[String], lines: &[BillLine]) -> Result<()> {
+    let line_json = |line: &BillLine| -> Value {
+        let group =
+            group_by.iter().map(String::as_str).zip(line.group.iter().map(|name| json!(non_empty(name))));
+        let figures = FIGURE_NAMES.into_iter().zip(bill_figures(line).map(Value::from));
+        group.chain([("billing", billing_kind(line.subscription).into())]).chain(figures).collect()
     };
-    super::list(output, "UsageList", lines.iter().map(item).collect(), || {
-        let head = |name: &String| {
-            GROUPS.into_iter().find(|head| head.eq_ignore_ascii_case(name)).unwrap_or_default()
+    super::print_list(output, "UsageList", lines.iter().map(line_json).collect(), || {
+        let group_heading = |name: &String| {
+            GROUP_HEADINGS.into_iter().find(|heading| heading.eq_ignore_ascii_case(name)).unwrap_or_default()
         };
-        let rest =
+        let other_headings =
             "BILLING,REQUESTS,INPUT,OUTPUT,CACHE READ,CACHE WRITE,TOKENS,ESTIMATED,UNPRICED,USD".split(',');
-        let mut table = Table::new(&by.iter().map(head).chain(rest).collect::<Vec<_>>()).optional_columns(&[
-            "REQUESTS",
-            "CACHE WRITE",
-            "CACHE READ",
-            "INPUT",
-            "OUTPUT",
-        ]);
-        // Usage under a subscription and usage through the API each get their own total.
-        for part in lines.chunk_by(|one, next| one.subscription == next.subscription) {
-            let mut row = |group, figures| {
-                table.row(cells(group, part[0].subscription, figures).into_iter().map(Cell::from).collect())
+        // The optional columns are dropped when the terminal is too narrow.
+        let mut table =
+            Table::new(&group_by.iter().map(group_heading).chain(other_headings).collect::<Vec<_>>())
+                .optional_columns(&["REQUESTS", "CACHE WRITE", "CACHE READ", "INPUT", "OUTPUT"]);
+        // Usage under a subscription and usage through the API each get their own total. The lines arrive sorted by that kind.
+        for same_billing in lines.chunk_by(|line, next| line.subscription == next.subscription) {
+            let mut add_row = |group, figures| {
+                table.add_row(
+                    bill_row(group, same_billing[0].subscription, figures)
+                        .into_iter()
+                        .map(Cell::from)
+                        .collect(),
+                )
             };
-            part.iter().for_each(|line| row(line.group.clone(), figures(line)));
-            if part.len() > 1 {
-                let sum = std::array::from_fn(|at| {
-                    part.iter().map(|line| figures(line)[at]).fold(0, u64::saturating_add)
+            same_billing.iter().for_each(|line| add_row(line.group.clone(), bill_figures(line)));
+            if same_billing.len() > 1 {
+                let sum = std::array::from_fn(|column| {
+                    same_billing.iter().map(|line| bill_figures(line)[column]).fold(0, u64::saturating_add)
                 });
-                row(vec!["(all)".into(); by.len()], sum);
+                add_row(vec!["(all)".into(); group_by.len()], sum);
             }
         }
         table
@@ -183,20 +192,20 @@ pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<
 }
 
 /// Returns the bill as CSV. The last figure, `micro_usd`, is replaced by dollars.
-pub(crate) fn csv(by: &[String], lines: &[BillLine]) -> String {
-    let head = format!("{},billing,{},usd\r\n", by.join(","), FIGURES[..8].join(","));
+pub(crate) fn format_bill_as_csv(group_by: &[String], lines: &[BillLine]) -> String {
+    let header_line = format!("{},billing,{},usd\r\n", group_by.join(","), FIGURE_NAMES[..8].join(","));
     let row = |line: &BillLine| {
-        cells(
-            line.group.iter().map(|text| super::format::csv::text(text)).collect(),
+        bill_row(
+            line.group.iter().map(|text| super::format::csv::quote_cell(text)).collect(),
             line.subscription,
-            figures(line),
+            bill_figures(line),
         )
     };
-    lines.iter().fold(head, |text, line| text + &row(line).join(",") + "\r\n")
+    lines.iter().fold(header_line, |text, line| text + &row(line).join(",") + "\r\n")
 }
 
-pub(crate) fn prices(output: Output, list: &PriceList) -> Result<()> {
-    let kinds = |price: &Price| {
+pub(crate) fn print_prices(output: Output, list: &PriceList) -> Result<()> {
+    let price_per_token_kind = |price: &Price| {
         [
             ("input", price.input),
             ("output", price.output),
@@ -206,8 +215,11 @@ pub(crate) fn prices(output: Output, list: &PriceList) -> Result<()> {
         ]
     };
     if output == Output::Json {
-        let models: Value =
-            list.models.iter().map(|(name, price)| (name, Value::from_iter(kinds(price)))).collect();
+        let models: Value = list
+            .models
+            .iter()
+            .map(|(name, price)| (name, Value::from_iter(price_per_token_kind(price))))
+            .collect();
         return json::print(&Object::new(
             "Prices",
             json!({"date": list.date, "micro_usd_per_million_tokens": models}),
@@ -215,27 +227,42 @@ pub(crate) fn prices(output: Output, list: &PriceList) -> Result<()> {
     }
     let mut text = format!("# US dollars for a million tokens\ndate: {}\nmodels:\n", list.date);
     for (name, price) in &list.models {
-        let fields = kinds(price).map(|(kind, micro)| format!("{kind}: {}", dollars(micro)));
+        let fields =
+            price_per_token_kind(price).map(|(kind, micro)| format!("{kind}: {}", format_dollars(micro)));
         text += &format!("  {}: {{{}}}\n", json!(name.replace(char::is_control, " ")), fields.join(", "));
     }
     super::print(&text)
 }
 
-/// Prints the rate limits of the accounts at model providers. Each window is one of a provider's usage limits.
-pub(crate) fn limits(output: Output, accounts: &[Account]) -> Result<()> {
-    let date = |ms: u64| time::rfc3339(ms.cast_signed());
-    let window = |it: &RateWindow| json!({"name": it.name, "percent_left": it.percent_left, "resets_at": date(it.resets_ms)});
-    let limit = |it: &RateLimit| {
-        let windows: Value = it.windows.iter().map(window).collect();
-        json!({"model": it.model, "throttled_until": date(it.until_ms), "windows": windows, "seen_at": date(it.seen_ms)})
+/// Prints the rate limits of the accounts at model providers. A `RateLimit` holds what the provider last reported for one
+/// model, and `seen_ms` is when a host received that report. Each of its `windows` is one usage limit: it says what percentage is
+/// left and when the limit resets. A time of 0 means that there is no such time.
+pub(crate) fn print_limits(output: Output, accounts: &[Account]) -> Result<()> {
+    let format_time = |ms: u64| time::format_rfc3339(ms.cast_signed());
+    let window_json = |window: &RateWindow| {
+        let resets_at = format_time(window.resets_ms);
+        json!({"name": window.name, "percent_left": window.percent_left, "resets_at": resets_at})
     };
-    let item = |it: &Account| json!({"name": it.name, "sessions": it.sessions, "limits": Value::from_iter(it.limits.iter().map(limit))});
-    super::list(output, "AccountList", accounts.iter().map(item).collect(), || {
-        let mut table =
-            Table::new(&["ACCOUNT", "MODEL", "THROTTLED UNTIL", "LEFT", "SEEN", "SESSIONS"]).complete(true);
-        let left = |it: &RateWindow| match it.resets_ms {
-            0 => format!("{} {} %", it.name, it.percent_left),
-            ms => format!("{} {} % for {}", it.name, it.percent_left, time::until(ms.cast_signed())),
+    let limit_json = |limit: &RateLimit| {
+        let windows: Value = limit.windows.iter().map(window_json).collect();
+        let (throttled_until, seen_at) = (format_time(limit.until_ms), format_time(limit.seen_ms));
+        json!({"model": limit.model, "throttled_until": throttled_until, "windows": windows, "seen_at": seen_at})
+    };
+    let account_json = |account: &Account| {
+        let limits: Value = account.limits.iter().map(limit_json).collect();
+        json!({"name": account.name, "sessions": account.sessions, "limits": limits})
+    };
+    super::print_list(output, "AccountList", accounts.iter().map(account_json).collect(), || {
+        let mut table = Table::new(&["ACCOUNT", "MODEL", "THROTTLED UNTIL", "LEFT", "SEEN", "SESSIONS"])
+            .never_truncate(true);
+        let format_remaining = |window: &RateWindow| match window.resets_ms {
+            0 => format!("{} {} %", window.name, window.percent_left),
+            ms => format!(
+                "{} {} % for {}",
+                window.name,
+                window.percent_left,
+                time::format_time_until(ms.cast_signed())
+            ),
         };
         for account in accounts {
             // An account without any reported limit still gets one row.
@@ -244,12 +271,12 @@ pub(crate) fn limits(output: Output, accounts: &[Account]) -> Result<()> {
                 let row = [
                     account.name.clone(),
                     limit.model.clone(),
-                    date(limit.until_ms).unwrap_or_default(),
-                    limit.windows.iter().map(left).collect::<Vec<_>>().join(", "),
-                    time::age(limit.seen_ms.cast_signed()),
+                    format_time(limit.until_ms).unwrap_or_default(),
+                    limit.windows.iter().map(format_remaining).collect::<Vec<_>>().join(", "),
+                    time::format_age(limit.seen_ms.cast_signed()),
                     account.sessions.join(" "),
                 ];
-                table.row(row.map(|text| non_empty(&text).unwrap_or_else(|| "-".into()).into()).into());
+                table.add_row(row.map(|text| non_empty(&text).unwrap_or_else(|| "-".into()).into()).into());
             }
         }
         table
@@ -261,9 +288,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_in_csv_is_one_cell_and_no_formula() {
+    fn a_name_in_csv_is_escaped_so_that_it_stays_one_cell_and_is_not_read_as_a_formula() {
         let line = BillLine { group: vec![" =A1,\"x\"\n".into()], subscription: true, ..BillLine::default() };
-        let text = csv(&["model".into()], &[line]);
+        let text = format_bill_as_csv(&["model".into()], &[line]);
         assert_eq!(text.lines().nth(1), Some(r#""' =A1,""x""",subscription,0,0,0,0,0,0,0,0,0.00"#));
     }
 }

@@ -1,10 +1,11 @@
-//! The colours of the output. They are always added here, and removed on printing if the output is not a terminal or NO_COLOR is set.
+//! The colours of the output. The functions here always add colour codes. The code that prints the text strips them again if the
+//! output is not a terminal or `NO_COLOR` is set.
 
 use anstyle::{AnsiColor, Style};
 use stratavore_proto::v1::RunnerState;
 
 /// For column headers.
-pub(crate) const HEAD: Style = Style::new().dimmed();
+pub(crate) const HEADER: Style = Style::new().dimmed();
 /// For something that works.
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
 /// For something that is in progress or needs attention.
@@ -16,8 +17,8 @@ pub(crate) const QUIET: Style = Style::new().dimmed();
 /// No colour.
 pub(crate) const PLAIN: Style = Style::new();
 
-/// The colour of a runner's state.
-pub(crate) fn of_state(state: RunnerState) -> Style {
+/// Returns the colour for the state of a runner (a command that the cluster runs).
+pub(crate) fn for_runner_state(state: RunnerState) -> Style {
     match state {
         RunnerState::Running => GOOD,
         RunnerState::Pending | RunnerState::Starting | RunnerState::Paused | RunnerState::Stopping => CAUTION,
@@ -33,7 +34,7 @@ pub(crate) fn paint(style: Style, text: &str) -> String {
 }
 
 /// Colours the `error:`, `cause:` and `next:` labels of an error message.
-pub(crate) fn error_lines(text: &str) -> String {
+pub(crate) fn paint_error_labels(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 32);
     for line in text.lines() {
         let (label, style) = match line.split_once(": ") {

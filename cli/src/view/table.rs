@@ -6,12 +6,12 @@ use anstyle::Style;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use super::format;
-use super::style::{HEAD, PLAIN, paint};
+use super::style::{HEADER, PLAIN, paint};
 use crate::filter;
 use crate::term::raw;
 
 /// A column is never truncated to less than this width.
-const WIDTH_MIN: usize = 10;
+const COLUMN_WIDTH_MIN: usize = 10;
 
 /// One cell of a table: its colour, and its text with all control characters removed.
 #[derive(Debug, Clone)]
@@ -41,11 +41,11 @@ pub(crate) struct Table {
     /// The headers of the columns that are dropped when the terminal is too narrow.
     optional_columns: &'static [&'static str],
     /// The headers of the columns that only `-o wide` shows.
-    wide: &'static [&'static str],
+    wide_only_columns: &'static [&'static str],
     /// Whether the last column wraps instead of being truncated.
-    wraps: bool,
-    /// Whether nothing may be truncated or dropped; see [`Self::complete`].
-    is_complete: bool,
+    wraps_last_column: bool,
+    /// Whether truncating text and dropping columns are forbidden; see [`Self::never_truncate`].
+    never_truncate: bool,
 }
 
 impl Table {
@@ -60,59 +60,64 @@ impl Table {
     }
 
     /// Sets the columns that only `-o wide` shows.
-    pub(crate) fn wide(self, wide: &'static [&'static str]) -> Self {
-        Self { wide, ..self }
+    pub(crate) fn with_wide_only_columns(self, wide_only_columns: &'static [&'static str]) -> Self {
+        Self { wide_only_columns, ..self }
     }
 
-    fn is_shown(&self, header: &str) -> bool {
-        format::is_wide() || !self.wide.contains(&header)
+    fn is_visible(&self, header: &str) -> bool {
+        format::is_wide() || !self.wide_only_columns.contains(&header)
     }
 
     /// Makes the last column wrap onto further lines instead of being truncated.
-    pub(crate) fn wrapping(self) -> Self {
-        Self { wraps: true, ..self }
+    pub(crate) fn wrap_last_column(self) -> Self {
+        Self { wraps_last_column: true, ..self }
     }
 
-    /// If set, nothing is truncated or dropped: a table that does not fit is printed as a block of labelled fields for each row.
-    pub(crate) fn complete(self, is_complete: bool) -> Self {
-        Self { is_complete, ..self }
+    /// With `true`, no text is truncated and no column is dropped. If the table does not fit, each row is instead printed as a
+    /// block of labelled fields.
+    pub(crate) fn never_truncate(self, never_truncate: bool) -> Self {
+        Self { never_truncate, ..self }
     }
 
     /// Appends a row, which must have one cell for each header.
-    pub(crate) fn row(&mut self, cells: Vec<Cell>) {
-        debug_assert_eq!(cells.len(), self.headers.len(), "a row as wide as its headers");
+    pub(crate) fn add_row(&mut self, cells: Vec<Cell>) {
+        debug_assert_eq!(cells.len(), self.headers.len(), "a row must have one cell for each header");
         self.rows.push(cells);
     }
 
     /// Renders the table. If `terminal_width` is given, lines are kept within it as far as possible.
     pub(crate) fn render(&self, terminal_width: Option<usize>) -> String {
-        let headers: Vec<Cell> = self.headers.iter().map(|header| Cell::styled(HEAD, header)).collect();
+        let headers: Vec<Cell> = self.headers.iter().map(|header| Cell::styled(HEADER, header)).collect();
         let lines = || std::iter::once(&headers).chain(&self.rows);
-        let widest = |column: usize| lines().map(|line| width(&line[column].text)).max().unwrap_or(0);
+        let column_width =
+            |column: usize| lines().map(|line| display_width(&line[column].text)).max().unwrap_or(0);
         // The index and the width of each visible column.
-        let mut shown: Vec<(usize, usize)> = (0..headers.len())
-            .filter(|column| self.is_shown(self.headers[*column]))
-            .map(|column| (column, widest(column)))
+        let mut visible_columns: Vec<(usize, usize)> = (0..headers.len())
+            .filter(|column| self.is_visible(self.headers[*column]))
+            .map(|column| (column, column_width(column)))
             .collect();
-        match terminal_width.filter(|limit| total_width(&shown) > *limit) {
-            Some(_) if self.is_complete => return self.render_as_blocks(),
-            Some(limit) => self.fit(&mut shown, limit),
+        match terminal_width.filter(|limit| total_width(&visible_columns) > *limit) {
+            Some(_) if self.never_truncate => return self.render_as_blocks(),
+            Some(limit) => self.fit_columns(&mut visible_columns, limit),
             None => {}
         }
-        let Some((&(last, last_width), before)) = shown.split_last() else { return String::new() };
-        let next_line = format!("\n{}", " ".repeat(total_width(&shown) - last_width));
+        let Some((&(last_column, last_width), leading_columns)) = visible_columns.split_last() else {
+            return String::new();
+        };
+        // A line break, and the indentation up to the start of the last column.
+        let wrap_separator = format!("\n{}", " ".repeat(total_width(&visible_columns) - last_width));
         let mut out = String::new();
         for line in lines() {
-            for &(column, available) in before {
+            for &(column, available) in leading_columns {
                 let text = truncate_to(&line[column].text, available);
                 out.push_str(&paint(line[column].style, &text));
-                out.push_str(&" ".repeat((available + 2).saturating_sub(width(&text))));
+                out.push_str(&" ".repeat((available + 2).saturating_sub(display_width(&text))));
             }
-            let Cell { text, style } = &line[last];
+            let Cell { text, style } = &line[last_column];
             out.push_str(&paint(
                 *style,
-                &if self.wraps {
-                    wrap(text, last_width).join(&next_line)
+                &if self.wraps_last_column {
+                    wrap(text, last_width).join(&wrap_separator)
                 } else {
                     truncate_to(text, last_width)
                 },
@@ -123,51 +128,58 @@ impl Table {
         out
     }
 
-    /// Fits the table into `terminal_width`. `shown` holds the index and width of each visible column. This truncates
-    /// the last column, then drops optional columns, and then truncates the widest ones. The first column stays whole, because
-    /// people copy names from it.
-    fn fit(&self, shown: &mut Vec<(usize, usize)>, terminal_width: usize) {
-        let Some((last, wanted)) = shown.pop() else { return };
-        let available = terminal_width.saturating_sub(wanted.min(WIDTH_MIN) + 2);
+    /// Narrows `visible_columns`, which holds the index and width of each column, to fit into `terminal_width`.
+    ///
+    /// The last column gives up its space first. If that is not enough, optional columns are dropped, and then the widest
+    /// remaining columns are narrowed. The first column is not narrowed, because people copy names from it.
+    fn fit_columns(&self, visible_columns: &mut Vec<(usize, usize)>, terminal_width: usize) {
+        let Some((last_column, last_width)) = visible_columns.pop() else { return };
+        // The space that is left for the other columns when the last column is at its narrowest. The 2 is the gap before it.
+        let available = terminal_width.saturating_sub(last_width.min(COLUMN_WIDTH_MIN) + 2);
         for header in self.optional_columns {
-            if total_width(shown) > available {
-                shown.retain(|(column, _)| self.headers[*column] != *header);
+            if total_width(visible_columns) > available {
+                visible_columns.retain(|(column, _)| self.headers[*column] != *header);
             }
         }
-        for _ in available..total_width(shown) {
-            match shown.iter_mut().skip(1).max_by_key(|(_, width)| *width) {
-                Some((_, width)) if *width > WIDTH_MIN => *width -= 1,
+        // Each iteration takes one character of excess width from the widest column.
+        for _ in available..total_width(visible_columns) {
+            match visible_columns.iter_mut().skip(1).max_by_key(|(_, width)| *width) {
+                Some((_, width)) if *width > COLUMN_WIDTH_MIN => *width -= 1,
                 _ => break,
             }
         }
-        shown.push((last, terminal_width.saturating_sub(total_width(shown) + 2).max(WIDTH_MIN)));
+        visible_columns.push((
+            last_column,
+            terminal_width.saturating_sub(total_width(visible_columns) + 2).max(COLUMN_WIDTH_MIN),
+        ));
     }
 
     fn render_as_blocks(&self) -> String {
-        let block = |row: &Vec<Cell>| {
-            fields(
+        let render_row = |row: &Vec<Cell>| {
+            format_fields(
                 &self
                     .headers
                     .iter()
                     .copied()
                     .zip(row.iter().cloned())
-                    .filter(|(header, _)| self.is_shown(header))
+                    .filter(|(header, _)| self.is_visible(header))
                     .collect::<Vec<_>>(),
             )
         };
-        self.rows.iter().map(block).collect::<Vec<_>>().join("\n")
+        self.rows.iter().map(render_row).collect::<Vec<_>>().join("\n")
     }
 }
 
 /// Returns the total width of these columns, including the gaps between them.
-fn total_width(shown: &[(usize, usize)]) -> usize {
-    shown.iter().map(|(_, width)| width + 2).sum::<usize>().saturating_sub(2)
+fn total_width(visible_columns: &[(usize, usize)]) -> usize {
+    visible_columns.iter().map(|(_, width)| width + 2).sum::<usize>().saturating_sub(2)
 }
 
-fn wrap(text: &str, max: usize) -> Vec<String> {
+/// Splits `text` at spaces into lines of at most `max_width`. A word that is wider than that gets a line of its own.
+fn wrap(text: &str, max_width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
-        match lines.last_mut().filter(|line| width(line) + 1 + width(word) <= max) {
+        match lines.last_mut().filter(|line| display_width(line) + 1 + display_width(word) <= max_width) {
             Some(line) => line.extend([" ", word]),
             None => lines.push(word.to_owned()),
         }
@@ -176,11 +188,11 @@ fn wrap(text: &str, max: usize) -> Vec<String> {
 }
 
 /// Formats the details of one item, with a label and a value on each line. Empty values are left out.
-pub(crate) fn fields(rows: &[(&str, Cell)]) -> String {
+pub(crate) fn format_fields(rows: &[(&str, Cell)]) -> String {
     let label_width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
     let mut out = String::new();
     for (label, cell) in rows.iter().filter(|(_, cell)| !cell.text.is_empty()) {
-        out.push_str(&paint(HEAD, label));
+        out.push_str(&paint(HEADER, label));
         out.extend(std::iter::repeat_n(' ', label_width + 2 - label.len()));
         out.push_str(&paint(cell.style, &cell.text));
         out.push('\n');
@@ -188,28 +200,29 @@ pub(crate) fn fields(rows: &[(&str, Cell)]) -> String {
     out
 }
 
-/// Returns the width of the terminal on stdout. Returns `None`, which means no truncation, if stdout is not a terminal or `-o
-/// wide` was given.
-pub(crate) fn stdout_columns() -> Option<usize> {
+/// Returns the width of the terminal on stdout. Returns `None` if stdout is not a terminal or if `-o wide` was given; output is
+/// then not truncated.
+pub(crate) fn stdout_width() -> Option<usize> {
     if format::is_wide() || !std::io::stdout().is_terminal() {
         return None;
     }
     raw::window_size().map(|size| size.cols as usize)
 }
 
-/// Returns the width of `text` in terminal columns.
-pub(super) fn width(text: &str) -> usize {
+/// Returns the width of `text` in character cells of the terminal.
+pub(super) fn display_width(text: &str) -> usize {
     text.width()
 }
 
-fn truncate_to(text: &str, max: usize) -> String {
-    if width(text) <= max {
+fn truncate_to(text: &str, max_width: usize) -> String {
+    if display_width(text) <= max_width {
         return text.to_owned();
     }
-    let mut used = 0;
+    let mut used_width = 0;
     let fits = |c: &char| {
-        used += c.width().unwrap_or(0);
-        used < max
+        used_width += c.width().unwrap_or(0);
+        // The comparison is strict, to leave room for the ellipsis.
+        used_width < max_width
     };
     text.chars().take_while(fits).chain(['…']).collect()
 }
@@ -220,58 +233,58 @@ mod tests {
 
     fn sample() -> Table {
         let mut table = Table::new(&["NAME", "STATE", "COMMAND"]);
-        table.row(vec!["a-long-name".into(), "up".into(), "sleep 1000000".into()]);
-        table.row(vec!["b".into(), "down".into(), "".into()]);
+        table.add_row(vec!["a-long-name".into(), "up".into(), "sleep 1000000".into()]);
+        table.add_row(vec!["b".into(), "down".into(), "".into()]);
         table
     }
 
-    fn plain(text: &str) -> String {
+    fn strip_colours(text: &str) -> String {
         anstream::adapter::strip_str(text).to_string()
     }
 
     #[test]
     fn columns_are_aligned_and_lines_have_no_trailing_blanks() {
         let expected = "NAME         STATE  COMMAND\na-long-name  up     sleep 1000000\nb            down\n";
-        assert_eq!(plain(&sample().render(None)), expected);
+        assert_eq!(strip_colours(&sample().render(None)), expected);
     }
 
     #[test]
-    fn the_last_column_is_cut_at_the_edge() {
-        assert!(plain(&sample().render(Some(32))).contains("sleep 10000…\n"));
+    fn the_last_column_is_truncated_to_the_terminal_width() {
+        assert!(strip_colours(&sample().render(Some(32))).contains("sleep 10000…\n"));
     }
 
     #[test]
     fn control_characters_in_cells_are_removed() {
         let mut table = Table::new(&["X"]);
-        table.row(vec!["a\nb\x1b]0;t\x07c".into()]);
-        assert_eq!(plain(&table.render(None)), "X\na b]0;tc\n");
+        table.add_row(vec!["a\nb\x1b]0;t\x07c".into()]);
+        assert_eq!(strip_colours(&table.render(None)), "X\na b]0;tc\n");
     }
 
     #[test]
     fn empty_fields_are_left_out() {
         assert_eq!(
-            plain(&fields(&[("id", "x".into()), ("host", "".into()), ("name", "y".into())])),
+            strip_colours(&format_fields(&[("id", "x".into()), ("host", "".into()), ("name", "y".into())])),
             "id    x\nname  y\n"
         );
     }
 
     #[test]
-    fn decomposed_accents_and_wide_letters_shift_no_column() {
+    fn combining_accents_and_wide_characters_keep_columns_aligned() {
         let mut table = Table::new(&["NAME", "X"]);
-        table.row(vec!["cafe\u{301}".into(), "1".into()]);
-        table.row(vec!["漢字".into(), "2".into()]);
-        assert_eq!(plain(&table.render(None)), "NAME  X\ncafe\u{301}  1\n漢字  2\n");
+        table.add_row(vec!["cafe\u{301}".into(), "1".into()]);
+        table.add_row(vec!["漢字".into(), "2".into()]);
+        assert_eq!(strip_colours(&table.render(None)), "NAME  X\ncafe\u{301}  1\n漢字  2\n");
     }
 
     #[test]
     fn a_table_that_is_too_wide_drops_columns_wraps_or_becomes_blocks() {
-        let render_narrow = |table: Table| plain(&table.render(Some(27)));
+        let render_narrow = |table: Table| strip_colours(&table.render(Some(27)));
         assert!(
             render_narrow(sample().optional_columns(&["STATE"])).contains("a-long-name  sleep 1000000\n")
         );
-        assert!(render_narrow(sample().wrapping()).contains(&format!("sleep\n{:20}1000000\n", "")));
+        assert!(render_narrow(sample().wrap_last_column()).contains(&format!("sleep\n{:20}1000000\n", "")));
         assert!(
-            render_narrow(sample().complete(true))
+            render_narrow(sample().never_truncate(true))
                 .ends_with("COMMAND  sleep 1000000\n\nNAME     b\nSTATE    down\n")
         );
     }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 /// Formats a time as RFC 3339 in UTC with milliseconds. Returns `None` for 0, which means that the time is not known.
-pub(crate) fn rfc3339(unix_ms: i64) -> Option<String> {
+pub(crate) fn format_rfc3339(unix_ms: i64) -> Option<String> {
     if unix_ms == 0 {
         return None;
     }
@@ -11,22 +11,23 @@ pub(crate) fn rfc3339(unix_ms: i64) -> Option<String> {
     Some(format!("{time:.3}"))
 }
 
-/// Formats how long ago a time was, in its largest unit (`5s`, `3m`, `2h`, `4d`). Returns `-` for 0, which means unknown.
-pub(crate) fn age(unix_ms: i64) -> String {
+/// Formats the time that has passed since `unix_ms`, like [`format_duration`]. Returns `-` for 0, which means that the time is
+/// not known.
+pub(crate) fn format_age(unix_ms: i64) -> String {
     if unix_ms == 0 {
         return "-".to_owned();
     }
-    span(Timestamp::now().as_millisecond().saturating_sub(unix_ms))
+    format_duration(Timestamp::now().as_millisecond().saturating_sub(unix_ms))
 }
 
-/// Formats the time remaining until `unix_ms` in its largest unit, after rounding up to whole seconds. Returns `0s` for a past
-/// time.
-pub(crate) fn until(unix_ms: i64) -> String {
-    span(unix_ms.saturating_sub(Timestamp::now().as_millisecond()).saturating_add(999))
+/// Formats the time that remains until `unix_ms`, like [`format_duration`], but first rounds up to whole seconds. Returns `0s`
+/// for a past time.
+pub(crate) fn format_time_until(unix_ms: i64) -> String {
+    format_duration(unix_ms.saturating_sub(Timestamp::now().as_millisecond()).saturating_add(999))
 }
 
-/// Formats a duration in its largest unit, rounded down. A negative duration gives `0s`.
-pub(crate) fn span(ms: i64) -> String {
+/// Formats a duration in the largest unit that fits, rounded down: `5s`, `3m`, `2h` or `4d`. A negative duration gives `0s`.
+pub(crate) fn format_duration(ms: i64) -> String {
     let seconds = ms.max(0) / 1000;
     match seconds {
         0..60 => format!("{seconds}s"),
@@ -42,15 +43,15 @@ mod tests {
 
     #[test]
     fn times_are_rfc3339_or_unknown() {
-        assert_eq!(rfc3339(1_700_000_000_123).unwrap(), "2023-11-14T22:13:20.123Z");
-        assert_eq!(rfc3339(1_700_000_000_000).unwrap(), "2023-11-14T22:13:20.000Z");
-        assert_eq!(rfc3339(0), None);
-        assert_eq!(rfc3339(i64::MAX), None);
+        assert_eq!(format_rfc3339(1_700_000_000_123).unwrap(), "2023-11-14T22:13:20.123Z");
+        assert_eq!(format_rfc3339(1_700_000_000_000).unwrap(), "2023-11-14T22:13:20.000Z");
+        assert_eq!(format_rfc3339(0), None);
+        assert_eq!(format_rfc3339(i64::MAX), None);
     }
 
     #[test]
-    fn spans_have_one_unit() {
-        let spans = [0, 59_999, 60_000, 7_200_000, 200_000_000, -5].map(span);
-        assert_eq!(spans, ["0s", "59s", "1m", "2h", "2d", "0s"]);
+    fn a_duration_is_shown_in_a_single_unit() {
+        let texts = [0, 59_999, 60_000, 7_200_000, 200_000_000, -5].map(format_duration);
+        assert_eq!(texts, ["0s", "59s", "1m", "2h", "2d", "0s"]);
     }
 }

@@ -1,5 +1,5 @@
-//! Prints join tokens and API tokens as a table or as JSON. A join token admits one node, host or user to the cluster.
-//! A token's secret is shown only once, when the token is created.
+//! Prints join tokens and API tokens as a table or as JSON. A join token lets one node, host or user join the cluster. An API
+//! token lets a program call the HTTP API. A token's secret is shown only once, when the token is created.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +14,24 @@ use super::user::RolesJson;
 use crate::args::Output;
 use crate::errors::Result;
 
-/// The JSON form of a token. Only `token create` fills in `token` and `join`.
+/// The JSON form of a token. The fields `token` and `join` are present only in the output of `stratavore token create`.
 #[derive(Debug, Serialize)]
 pub(crate) struct TokenJson {
     id: String,
-    /// What the token admits: `node`, `host`, `user` or `api`.
+    /// The kind of token: `node`, `host` or `user` for a join token, or `api`. This is unrelated to `roles`.
     role: &'static str,
+    /// Whether the token can still be used, for example `unused`, `active` or `expired`.
     state: String,
     created_at: Option<String>,
     expires_at: Option<String>,
     created_by: Option<String>,
     used_by: Option<String>,
+    /// The labels that a host gets when it joins with this token.
     labels: BTreeMap<String, String>,
-    /// The permissions of the user that the token admits.
+    /// The access roles, such as viewer or admin, that the token gives to its user.
     #[serde(skip_serializing_if = "Option::is_none")]
     roles: Option<RolesJson>,
-    /// The token itself, with its secret.
+    /// The full text of the token, including its secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
     /// The command that joins the cluster with this token.
@@ -38,11 +40,12 @@ pub(crate) struct TokenJson {
 }
 
 impl TokenJson {
-    /// Adds the secret of a newly created token, and the command that joins with it.
+    /// Adds the full text of a newly created token, and the command that joins the cluster with it. `join_command` is empty for
+    /// an API token.
     #[must_use]
-    pub(crate) fn with_secret(mut self, token: &str, join: &str) -> Self {
-        self.token = Some(token.to_owned());
-        self.join = non_empty(join);
+    pub(crate) fn with_secret(mut self, token_text: &str, join_command: &str) -> Self {
+        self.token = Some(token_text.to_owned());
+        self.join = non_empty(join_command);
         self
     }
 }
@@ -51,10 +54,10 @@ impl From<&v1::TokenInfo> for TokenJson {
     fn from(token: &v1::TokenInfo) -> Self {
         Self {
             id: token.id.clone(),
-            role: role_word(token.role()),
+            role: token_kind_name(token.role()),
             state: token.state.clone(),
-            created_at: time::rfc3339(token.created_at_unix_ms),
-            expires_at: time::rfc3339(token.expires_at_unix_ms),
+            created_at: time::format_rfc3339(token.created_at_unix_ms),
+            expires_at: time::format_rfc3339(token.expires_at_unix_ms),
             created_by: non_empty(&token.created_by),
             used_by: non_empty(&token.used_by),
             labels: token.labels.clone().into_iter().collect(),
@@ -65,22 +68,23 @@ impl From<&v1::TokenInfo> for TokenJson {
     }
 }
 
-/// Prints tokens.
+/// Prints a list of tokens, without their secrets.
 ///
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
-    super::list(output, "TokenList", tokens.iter().map(TokenJson::from).collect(), || {
+    super::print_list(output, "TokenList", tokens.iter().map(TokenJson::from).collect(), || {
         let mut table = Table::new(&["TOKEN", "ROLE", "STATE", "CREATED", "EXPIRES", "BY", "USED BY"])
             .optional_columns(&["CREATED"]);
         for token in tokens {
-            let style = if matches!(token.state.as_str(), "unused" | "active") { GOOD } else { QUIET };
-            table.row(vec![
+            let is_usable = matches!(token.state.as_str(), "unused" | "active");
+            let style = if is_usable { GOOD } else { QUIET };
+            table.add_row(vec![
                 token.id.as_str().into(),
-                role_word(token.role()).into(),
+                token_kind_name(token.role()).into(),
                 Cell::styled(style, &token.state),
-                time::rfc3339(token.created_at_unix_ms).unwrap_or_default().into(),
-                time::rfc3339(token.expires_at_unix_ms).unwrap_or_default().into(),
+                time::format_rfc3339(token.created_at_unix_ms).unwrap_or_default().into(),
+                time::format_rfc3339(token.expires_at_unix_ms).unwrap_or_default().into(),
                 token.created_by.as_str().into(),
                 token.used_by.as_str().into(),
             ]);
@@ -89,8 +93,8 @@ pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
     })
 }
 
-/// Returns the name of a role, as tables and JSON show it.
-pub(crate) fn role_word(role: v1::Role) -> &'static str {
+/// Returns the name of a kind of token, as tables and JSON show it. The API calls the kind `Role`.
+pub(crate) fn token_kind_name(role: v1::Role) -> &'static str {
     match role {
         v1::Role::Node => "node",
         v1::Role::Host => "host",
@@ -102,11 +106,11 @@ pub(crate) fn role_word(role: v1::Role) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::json::tests::compact;
+    use super::super::json::tests::to_compact_json;
     use super::*;
 
     #[test]
-    fn a_token_as_json_with_and_without_its_secret() {
+    fn the_json_has_the_secret_only_if_it_was_added() {
         let token = v1::TokenInfo {
             id: "t123456789".to_owned(),
             role: v1::Role::Host.into(),
@@ -116,14 +120,14 @@ mod tests {
             created_by: "admin".to_owned(),
             ..Default::default()
         };
-        let listed = concat!(
+        let common_prefix = concat!(
             r#"{"id":"t123456789","role":"host","state":"unused","created_at":"2023-11-14T22:13:20.000Z","#,
             r#""expires_at":"2023-11-14T22:18:20.000Z","created_by":"admin","used_by":null,"labels":{}"#
         );
-        assert_eq!(compact(&TokenJson::from(&token)), format!("{listed}}}"));
+        assert_eq!(to_compact_json(&TokenJson::from(&token)), format!("{common_prefix}}}"));
         assert_eq!(
-            compact(&TokenJson::from(&token).with_secret("svt1.x", "join me")),
-            format!(r#"{listed},"token":"svt1.x","join":"join me"}}"#)
+            to_compact_json(&TokenJson::from(&token).with_secret("svt1.x", "join me")),
+            format!(r#"{common_prefix},"token":"svt1.x","join":"join me"}}"#)
         );
     }
 }

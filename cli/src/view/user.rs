@@ -32,23 +32,23 @@ struct UserJson {
     created_at: Option<String>,
 }
 
-/// Prints the users.
+/// Prints the users in the format that `output` selects.
 ///
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
-    let json = |user: &v1::User| UserJson {
+    let to_json = |user: &v1::User| UserJson {
         name: user.name.clone(),
         roles: user.roles.as_ref().map(RolesJson::from),
-        created_at: time::rfc3339(user.created_at_unix_ms),
+        created_at: time::format_rfc3339(user.created_at_unix_ms),
     };
-    super::list(output, "UserList", users.iter().map(json).collect(), || {
-        let mut table = Table::new(&["USER", "AGE", "ROLES"]).wrapping();
+    super::print_list(output, "UserList", users.iter().map(to_json).collect(), || {
+        let mut table = Table::new(&["USER", "AGE", "ROLES"]).wrap_last_column();
         for user in users {
-            let roles = user.roles.as_ref().map(text).unwrap_or_default();
-            table.row(vec![
+            let roles = user.roles.as_ref().map(format_roles).unwrap_or_default();
+            table.add_row(vec![
                 user.name.as_str().into(),
-                time::age(user.created_at_unix_ms).into(),
+                time::format_age(user.created_at_unix_ms).into(),
                 roles.into(),
             ]);
         }
@@ -56,8 +56,9 @@ pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
     })
 }
 
-/// Formats a user's roles, as in `viewer, developer in web`.
-pub(crate) fn text(roles: &v1::Roles) -> String {
+/// Formats a user's roles. For example, `viewer, developer in web` means the role `viewer` in all projects and the role
+/// `developer` in the project `web`.
+pub(crate) fn format_roles(roles: &v1::Roles) -> String {
     let in_projects = roles.projects.iter().map(|(project, role)| format!("{role} in {project}"));
     let all_roles: Vec<_> = non_empty(&roles.global).into_iter().chain(in_projects).collect();
     non_empty(&all_roles.join(", ")).unwrap_or_else(|| "-".into())

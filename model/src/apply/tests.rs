@@ -1,6 +1,6 @@
 //! Tests of the checks and guarantees that all entries share. `Lab` is an in-memory cluster to which a test applies commands.
-//! A test name that starts with `p4_` refers to rule P4 in docs/protocol.md, and so on. `lab.pass(ms)` advances the clock, and
-//! `lab.v7(ago_ms)` makes a request id (a UUID v7) that was created that long ago.
+//! A test name that starts with `p4_` refers to rule P4 in docs/protocol.md, and so on.
+//! `lab.request_id_with_age(ago_ms)` makes a request id (a UUID v7) that was created that long ago.
 
 use super::*;
 use crate::RunnerId;
@@ -22,7 +22,7 @@ fn panicking(
     state: &mut State,
     _: &mut Changes,
     at: LogPosition,
-    stamped: Stamped<'_>,
+    stamped: TimestampedEntry<'_>,
     counters: &mut Counters,
 ) -> Outcome {
     let mut tx = Tx::begin(state, at, stamped, *counters);
@@ -30,20 +30,20 @@ fn panicking(
     let kill = Kill { selector: Selector::All, force: true };
     assert!(Command::Kill(kill).apply(&mut tx).is_ok());
     quota("web", 99).apply(&mut tx).ok();
-    panic!("the defect that P23 is about");
+    panic!("a simulated bug in the middle of a command (rule P23)");
 }
 
 #[test]
 fn p23_a_panic_is_rolled_back_and_emits_an_alert() {
     let mut lab = Lab::new();
-    let host = lab.host("a", 4);
+    let host = lab.add_connected_host("a", 4);
     lab.create_project("web", 2).unwrap();
     let runners = lab.launch("web", 3);
     lab.assign(runners[0], host).unwrap();
-    lab.pass(1000);
+    lab.advance_clock(1000);
     let mut expected = lab.state.clone();
     let entry = entry(&lab, quota("web", 99));
-    let entry = Stamped { entry: &entry, time: entry.at };
+    let entry = TimestampedEntry { entry: &entry, time: entry.at };
     let (mut changes, mut counters) = (Changes::new(), Counters::default());
     let at = LogPosition { index: lab.index + 1, term: lab.term };
     let outcome = transact_catching_panics(&mut lab.state, &mut changes, at, entry, &mut counters, panicking);
@@ -53,7 +53,7 @@ fn p23_a_panic_is_rolled_back_and_emits_an_alert() {
     let touched: Vec<_> = changes.rows().map(|change| change.table).collect();
     assert_eq!(touched, [crate::Table::Clock, crate::Table::Segment]);
     let mut tx = Tx::begin(&mut expected, at, entry, Counters::default());
-    tx.event(EventKind::SystemAlert, &outcome.events[0].reason);
+    tx.emit_event(EventKind::SystemAlert, &outcome.events[0].reason);
     tx.outcome = audit::REFUSED;
     tx.commit(&mut Changes::new(), &mut Counters::default());
     assert_eq!(lab.state, expected);
@@ -63,7 +63,7 @@ fn p23_a_panic_is_rolled_back_and_emits_an_alert() {
 #[test]
 fn a_refusal_changes_nothing_not_even_the_clock() {
     let mut lab = Lab::new();
-    lab.pass(1000);
+    lab.advance_clock(1000);
     let (before, _) = (lab.state.clone(), lab.changes.take());
     lab.as_node(quota("nope", 1)).unwrap_err();
     assert_eq!(lab.state, before);
@@ -81,10 +81,10 @@ fn p4_the_clock_never_goes_back() {
 }
 
 #[test]
-fn p25_a_retry_gets_the_first_answer_though_its_ids_differ() {
+fn p25_a_retry_gets_the_first_reply_even_with_different_runner_ids() {
     let mut lab = Lab::new();
     lab.create_project("web", 5).unwrap();
-    let request = lab.v7(0);
+    let request = lab.request_id_with_age(0);
     let first = lab.launch_with_request("web", request).unwrap();
     assert_eq!(lab.launch_with_request("web", request).unwrap(), first);
     assert_eq!(lab.state.runners().len(), 1);
@@ -93,7 +93,7 @@ fn p25_a_retry_gets_the_first_answer_though_its_ids_differ() {
     let refused = lab.apply(admin(), Some(request), Command::Launch(other)).reply;
     assert_eq!(refused.rejected().unwrap().code, Code::RequestIdConflict);
     // The same id from another person is a different request.
-    let token = lab.token(crate::Role::User);
+    let token = lab.create_token(crate::Role::User);
     lab.join_user(token, "bob").unwrap();
     let launch = Command::Launch(lab.launch_command("web", 1));
     lab.apply(Actor::User("bob".parse().unwrap()), Some(request), launch);
@@ -122,7 +122,7 @@ fn p25_a_retry_of_a_large_launch_gets_its_ids_from_the_runner_rows() {
 #[test]
 fn a_refused_request_may_be_tried_again() {
     let mut lab = Lab::new();
-    let request = lab.v7(0);
+    let request = lab.request_id_with_age(0);
     let refused = lab.launch_with_request("web", request).unwrap_err();
     assert_eq!(refused.code, Code::ProjectNotFound);
     lab.create_project("web", 5).unwrap();
@@ -133,11 +133,11 @@ fn a_refused_request_may_be_tried_again() {
 fn p25_ids_far_from_the_state_time_are_refused() {
     let mut lab = Lab::new();
     lab.create_project("web", 5).unwrap();
-    let old = lab.v7(DAY_MS + 1);
+    let old = lab.request_id_with_age(DAY_MS + 1);
     assert_eq!(lab.launch_with_request("web", old).unwrap_err().code, Code::RequestIdExpired);
     let now = lab.now;
-    lab.pass(DAY_MS + 1);
-    let future = lab.v7(0);
+    lab.advance_clock(DAY_MS + 1);
+    let future = lab.request_id_with_age(0);
     lab.now = now;
     assert_eq!(lab.launch_with_request("web", future).unwrap_err().code, Code::BadArgument);
 }
@@ -147,11 +147,11 @@ fn p25_a_dedup_row_is_small() {
     // A dedup row stores the reply to a request, for retries.
     let mut lab = Lab::new();
     lab.create_project("web", 500).unwrap();
-    for count in [1, dedup::RUNNERS_KEPT, 400] {
-        let request = lab.v7(0);
+    for count in [1, dedup::STORED_RUNNER_IDS_MAX, 400] {
+        let request = lab.request_id_with_age(0);
         let launch = Command::Launch(lab.launch_command("web", count));
         lab.apply(admin(), Some(request), launch);
-        let stored = lab.state.dedup(&admin(), request).unwrap().reply.clone();
+        let stored = lab.state.dedup_row(&admin(), request).unwrap().reply.clone();
         let StoredReply::Launched { runners, .. } = stored else { panic!("{stored:?}") };
         // Measure the ids as text, which is their longest stored form.
         assert!(runners.len() * (RunnerId::LENGTH + 2) <= 256);
@@ -171,7 +171,7 @@ fn a_batch_replies_to_each_entry_and_numbers_events_consecutively() {
     let codes: Vec<_> = replies.iter().map(|reply| reply.rejected().map(|r| r.code)).collect();
     assert_eq!(codes, [None, Some(Code::ProjectExists), Some(Code::NotAllowed), None]);
     let ordinals: Vec<_> = outcome.events.iter().map(|event| event.id.ordinal).collect();
-    assert_eq!(ordinals, [0, 1, 2, 3], "what was refused has events too");
+    assert_eq!(ordinals, [0, 1, 2, 3], "refused entries emit events too");
 }
 
 fn create_project_entry(name: &str, lab: &Lab) -> Entry {
@@ -193,7 +193,7 @@ fn p18_unknown_and_unauthorized_actors_are_refused() {
     let unknown_user = Actor::User("mallory".parse().unwrap());
     let refused = lab.apply(unknown_user, None, quota("web", 1)).reply;
     assert_eq!(refused.rejected().unwrap().code, Code::IdentityRemoved);
-    let host = lab.host("a", 1);
+    let host = lab.add_connected_host("a", 1);
     assert_eq!(lab.as_host(host, quota("web", 1)).unwrap_err().code, Code::NotAllowed);
     assert_eq!(lab.as_node(quota("web", 1)).unwrap_err().code, Code::NotAllowed);
 }
@@ -201,7 +201,7 @@ fn p18_unknown_and_unauthorized_actors_are_refused() {
 #[test]
 fn the_recorded_changes_rebuild_the_state() {
     let mut lab = Lab::new();
-    let host = lab.host("a", 4);
+    let host = lab.add_connected_host("a", 4);
     lab.create_project("web", 2).unwrap();
     let runners = lab.launch("web", 3);
     lab.assign(runners[0], host).unwrap();
@@ -221,7 +221,7 @@ fn apply_batch_with_entry_ahead(lab: &mut Lab, ahead_ms: u64) {
 fn p4_the_timestamp_of_a_batch_applies_to_all_its_entries() {
     let mut lab = Lab::new();
     lab.create_project("web", 1).unwrap();
-    lab.pass(1000);
+    lab.advance_clock(1000);
     apply_batch_with_entry_ahead(&mut lab, 3 * DAY_MS);
     assert_eq!(lab.state.now(), lab.now);
     assert!(lab.changes.events().iter().all(|event| event.at <= lab.now));
@@ -229,7 +229,7 @@ fn p4_the_timestamp_of_a_batch_applies_to_all_its_entries() {
 
 #[test]
 fn p22_before_version_6_an_entry_in_a_batch_uses_its_own_timestamp() {
-    let mut lab = crate::lab::founded_at(5);
+    let mut lab = crate::lab::lab_at_cluster_version(5);
     lab.create_project("web", 1).unwrap();
     apply_batch_with_entry_ahead(&mut lab, 3 * DAY_MS);
     assert_eq!(lab.state.now(), lab.now.plus(3 * DAY_MS));
@@ -239,7 +239,7 @@ fn p22_before_version_6_an_entry_in_a_batch_uses_its_own_timestamp() {
 fn p25_a_refusal_for_clock_skew_gives_cluster_time_and_advice() {
     let mut lab = Lab::new();
     lab.create_project("web", 5).unwrap();
-    let (past_id, now) = (lab.v7(3 * DAY_MS), lab.state.now());
+    let (past_id, now) = (lab.request_id_with_age(3 * DAY_MS), lab.state.now());
     let refused = lab.launch_with_request("web", past_id).unwrap_err();
     assert_eq!((refused.code, refused.cluster_time), (Code::RequestIdExpired, Some(now)));
     assert!(
@@ -247,8 +247,8 @@ fn p25_a_refusal_for_clock_skew_gives_cluster_time_and_advice() {
         "{refused:?}"
     );
     assert!(refused.next.contains("stratavore cluster clock reset"), "{refused:?}");
-    lab.pass(3 * DAY_MS);
-    let future_id = lab.v7(0);
+    lab.advance_clock(3 * DAY_MS);
+    let future_id = lab.request_id_with_age(0);
     lab.now = now;
     let refused = lab.launch_with_request("web", future_id).unwrap_err();
     assert_eq!((refused.code, refused.cluster_time), (Code::BadArgument, Some(now)));

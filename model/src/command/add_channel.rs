@@ -1,21 +1,22 @@
-//! The replicated command `AddChannel`, behind `stratavore notify add`. A channel is one person's way of being notified, such as a webhook
-//! or an e-mail address.
+//! The replicated command `AddChannel`, which implements `stratavore notify add`. A channel is one person's way of being
+//! notified, such as a webhook or an e-mail address.
 
 use crate::audit::Arguments;
 use crate::channel::{
     CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
 };
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::id::{EventId, UserName};
 use crate::identity::Actor;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Creates a channel for the caller. It gets only the events that happen from now on. The API has checked formats and lengths.
+/// Creates a channel for the calling user. The channel receives only the events that happen from now on. The API has already
+/// checked the formats and lengths of the fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddChannel {
     /// The new channel's id, which is the same in every retry of the request.
@@ -25,26 +26,28 @@ pub struct AddChannel {
     pub preferences: Preferences,
     /// The key that signs the buttons and links in the channel's messages.
     pub secret_key: SecretBytes,
-    /// Whether to replace a channel of the same name. The replacement keeps the old id and the undelivered events, so that a user can
-    /// correct a wrong credential without losing messages.
+    /// Whether to replace a channel of the same name. The replacement keeps the old id and the undelivered events, so that a
+    /// user can correct a wrong credential without losing messages.
     pub replace: bool,
 }
 
 impl CommandHandler for AddChannel {
     const NAME: &'static str = "add_channel";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is accepted only after the whole cluster has been upgraded to version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    /// The hash leaves out the secrets, because `cluster export` shows it and a short secret could be guessed from it.
-    /// `destination.shown` is the form of the destination that lists and the audit log show.
+    /// The hash leaves out the secrets. `stratavore cluster export` prints the hash, and a short secret could be guessed from its
+    /// hash. `destination.shown` is a description of the destination that contains no secrets.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(&(&self.name, &self.destination.shown, &self.preferences, self.replace))
+        hash_payload::<Self>(&(&self.name, &self.destination.shown, &self.preferences, self.replace))
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add_quoted("name", [&self.name]);
         audit.add("service", self.destination.service.as_str());
         audit.add_quoted("to", [&self.destination.shown]);
+        // `preferences.text` says how much the text of a message may reveal.
         audit.add("text", self.preferences.text.as_str());
         audit.add_quoted("events", &self.preferences.events);
     }
@@ -58,17 +61,19 @@ impl CommandHandler for AddChannel {
             ));
         };
         for project in &self.preferences.projects {
-            known_project(tx.state(), project)?;
+            require_project(tx.state(), project)?;
         }
         let (id, progress) = match tx.state().channel_named(owner, &self.name) {
             Some(old) if self.replace => {
-                let kept = Progress {
+                // Keep the delivery progress, but forget what belongs to the old destination: its failures, and the last answer
+                // (a press of a message's button) that was fetched from it.
+                let kept_progress = Progress {
                     failure: None,
                     last_answer_id: String::new(),
                     answers_failure: None,
                     ..old.progress.clone()
                 };
-                (old.id.clone(), kept)
+                (old.id.clone(), kept_progress)
             }
             Some(_) => {
                 let message = format!("you already have a channel {}", self.name);
@@ -77,9 +82,12 @@ impl CommandHandler for AddChannel {
             }
             None => {
                 self.check_can_add(tx.state(), owner)?;
-                // All events up to and including those of this log entry count as delivered.
-                let entry = tx.epoch();
-                let event = EventId { incarnation: entry.incarnation, index: entry.index, ordinal: u32::MAX };
+                // All events up to and including those of this Raft log entry count as delivered. `Tx::epoch` returns the entry's
+                // position: its log index, and the cluster's incarnation (a number that each restore or forced recovery raises).
+                let position = tx.epoch();
+                let event =
+                    EventId { incarnation: position.incarnation, index: position.index, ordinal: u32::MAX };
+                // `done` says how far delivery has come. `reminded` does the same for reminders about unanswered questions.
                 let done = Cursor { event, reminded: Millis(0) };
                 (self.id.clone(), Progress { done, ..Progress::default() })
             }
@@ -94,7 +102,7 @@ impl CommandHandler for AddChannel {
 }
 
 impl AddChannel {
-    /// Refuses an id that is in use, and a channel beyond the limits on their number.
+    /// Fails if the id is in use, or if the owner or the cluster already has the maximum number of channels.
     fn check_can_add(&self, state: &State, owner: &UserName) -> Result<(), Rejected> {
         if state.channel(&self.id).is_some() {
             return Err(Rejected::new(Code::IdTaken, "a channel has that id", "use a new request id"));
@@ -124,15 +132,17 @@ mod tests {
 
     #[test]
     fn trimming_keeps_undelivered_events_for_three_days() {
-        let (mut lab, empty) = (Lab::new(), || SecretBytes::new(Vec::new()));
+        // `Lab` is a test harness that applies commands to a state in memory.
+        let mut lab = Lab::new();
+        let empty_secret = || SecretBytes::new(Vec::new());
         let add = AddChannel {
             id: "c".into(),
             name: "away".into(),
             destination: Destination {
                 service: Service::Slack,
                 shown: String::new(),
-                secret_url: empty(),
-                secret_token: empty(),
+                secret_url: empty_secret(),
+                secret_token: empty_secret(),
                 to: String::new(),
                 from: String::new(),
                 login: String::new(),
@@ -149,22 +159,24 @@ mod tests {
                 remind_after_ms: 0,
                 buttons_ms: 0,
             },
-            secret_key: empty(),
+            secret_key: empty_secret(),
             replace: false,
         };
-        lab.user(Command::AddChannel(Box::new(add))).unwrap();
+        lab.apply_as_admin(Command::AddChannel(Box::new(add))).unwrap();
         lab.create_project("web", 5).unwrap();
-        // Checking the state after each of so many commands would take too long.
-        lab.checked = false;
+        // Emit enough events to fill more than one segment, the unit in which events are stored and deleted. Checking the state's
+        // invariants after each of these commands would take too long.
+        lab.checks_invariants = false;
         for _ in 0..1100 {
             lab.set_quota("web", 7).unwrap();
         }
-        // Events are stored in segments. Both segments survive a trim after two days, and the older one is gone after four.
-        for segments in [2, 1] {
-            lab.pass(2 * DAY_MS);
-            let events = EventRetention { age_ms: 0, count: 1, bytes: 0 };
-            lab.system(Command::Trim(Trim { elapsed_ms: 2 * DAY_MS, events })).unwrap();
-            assert_eq!(lab.state.segments().count(), segments);
+        // Each round advances the clock by two days and then trims (deletes old events). Both segments survive the first round.
+        // The older segment is deleted in the second round, after four days.
+        for expected_segments in [2, 1] {
+            lab.advance_clock(2 * DAY_MS);
+            let retention = EventRetention { age_ms: 0, count: 1, bytes: 0 };
+            lab.apply_as_system(Command::Trim(Trim { elapsed_ms: 2 * DAY_MS, events: retention })).unwrap();
+            assert_eq!(lab.state.segments().count(), expected_segments);
         }
     }
 }

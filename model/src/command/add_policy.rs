@@ -1,42 +1,50 @@
-//! The replicated command `AddPolicy`, behind `stratavore inbox policy add`. A policy automatically allows or denies an agent program's
-//! requests to use a tool.
+//! The replicated command `AddPolicy`, which implements `stratavore inbox policy add`. A policy automatically allows or denies a
+//! coding agent's requests to use a tool.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::inbox::{ALLOW, DENY, POLICIES_MAX, PolicyRecord};
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
 const TOOL_BYTES_MAX: usize = 200;
 const PATTERN_BYTES_MAX: usize = 512;
 
-/// Adds a policy. It applies only to requests that are made from now on.
+/// Adds a policy. It applies only to tool requests that are made from now on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AddPolicy {
-    /// The new policy's id, which is the same in every retry of the request.
+    /// The new policy's id. It is derived from the id of the client's request, so a retry produces the same policy id.
     pub id: String,
-    /// The project that the policy applies to. `None` means every project in which its author may answer requests.
+    /// The project that the policy applies to. `None` means every project in which the policy's author is allowed to answer tool
+    /// requests.
     pub project: Option<ProjectName>,
+    /// The name of the tool, such as `Bash`.
     pub tool: String,
-    /// What the command, path or URL of a request must match. An empty pattern matches every use of the tool.
+    /// The pattern that the shell command, path or URL in a tool request must match. An empty pattern matches every use of the
+    /// tool.
     pub pattern: String,
-    /// Whether matching requests are allowed or denied.
+    /// True if the policy allows matching tool requests, and false if it denies them.
     pub allows: bool,
 }
 
 impl CommandHandler for AddPolicy {
     const NAME: &'static str = "add_policy";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is refused until the cluster has been upgraded to version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    // The command is refused when too many of the cluster's events still wait for export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
+    /// Hashes all fields. The cluster uses the hash to tell a retry from a different request that reuses the request id.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -75,10 +83,10 @@ impl CommandHandler for AddPolicy {
         }
         match &project {
             Some(project) => {
-                known_project(tx.state(), project)?;
-                tx.project_event(EventKind::PolicyAdded, project, &id);
+                require_project(tx.state(), project)?;
+                tx.emit_project_event(EventKind::PolicyAdded, project, &id);
             }
-            None => tx.event(EventKind::PolicyAdded, &id),
+            None => tx.emit_event(EventKind::PolicyAdded, &id),
         }
         let (created_by, created_at) = (tx.actor.clone(), tx.now());
         tx.put(PolicyRecord { id, project, tool, pattern, allows, created_by, created_at }.into());

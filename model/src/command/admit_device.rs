@@ -1,21 +1,24 @@
-//! The replicated command `AdmitDevice`, which a node proposes when a browser opens the one-time link from `stratavore ui --phone`. The
-//! admitted browser is called a device. A bearer is a secret that identifies whoever presents it. Links and devices are both bearers.
-//! They are stored in the table of public keys, under a hash of the secret.
+//! The replicated command `AdmitDevice` signs a browser in. A node proposes it when the browser opens the one-time link that
+//! `stratavore ui --phone` created. A browser that is signed in is called a *device*.
+//!
+//! A *bearer* is a secret that authenticates whoever presents it. The link contains one such secret, and the device receives
+//! another. Bearers are stored in the same table as public keys. For a bearer, the field `spki` (of type `SpkiHash`) holds the
+//! hash of the secret instead of the hash of a public key.
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::bearer::{Bearer, BearerKind, DEVICE_MS, id_of};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::bearer::{Bearer, BearerKind, DEVICE_LIFETIME_MS, short_id};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::identity::{KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Consumes a link and registers the device's own secret, on behalf of the link's owner.
+/// Invalidates a link and registers the device's secret. The device then acts as the user who created the link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AdmitDevice {
     /// The hash of the link's secret.
@@ -27,34 +30,42 @@ pub struct AdmitDevice {
 impl CommandHandler for AdmitDevice {
     const NAME: &'static str = "admit_device";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The cluster refuses this command until all its nodes have been upgraded and the cluster version has been raised to 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
-        audit.add("link", id_of(&self.link));
-        audit.add("device", id_of(&self.key));
+        audit.add("link", short_id(&self.link));
+        audit.add("device", short_id(&self.key));
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (now, state) = (tx.now(), tx.state());
-        // The link must belong to the sender, and the device's secret must not be registered yet.
+        // The link must belong to the user in whose name this command is sent, and the device's secret must not be registered
+        // yet.
         let link =
             state.key(&self.link).filter(|link| link.identity == *tx.actor && state.key(&self.key).is_none());
-        let found = link.and_then(|link| Some((link.clone(), link.valid_bearer(now)?.clone())));
-        let Some((link, bearer)) = found.filter(|(_, bearer)| bearer.kind == BearerKind::Link) else {
-            let next = "run `stratavore ui --phone` for a new one";
-            return Err(Rejected::new(Code::TokenUsed, "this link was used already, or has expired", next));
+        let link_and_bearer = link.and_then(|link| Some((link.clone(), link.valid_bearer(now)?.clone())));
+        let Some((link, bearer)) = link_and_bearer.filter(|(_, bearer)| bearer.kind == BearerKind::Link)
+        else {
+            let next_step = "run `stratavore ui --phone` for a new one";
+            return Err(Rejected::new(
+                Code::TokenUsed,
+                "this link was used already, or has expired",
+                next_step,
+            ));
         };
-        let bearer = Bearer { kind: BearerKind::Device, expires_at: now.plus(DEVICE_MS), ..bearer };
-        let id = id_of(&self.key);
-        tx.event(EventKind::DeviceAdmitted, &format!("device {id} of {}", link.identity));
+        let bearer = Bearer { kind: BearerKind::Device, expires_at: now.plus(DEVICE_LIFETIME_MS), ..bearer };
+        let id = short_id(&self.key);
+        tx.emit_event(EventKind::DeviceAdmitted, &format!("device {id} of {}", link.identity));
         let device =
             KeyRecord { spki: self.key, registered_at: now, bearer: Some(Arc::new(bearer)), ..link.clone() };
         tx.put(Row::Key(device));
         tx.put(Row::Key(KeyRecord { removed: true, ..link }));
-        Ok(Success::token(id))
+        // The reply holds the device's id. That id has the same type as the id of an API token, hence the constructor's name.
+        Ok(Success::with_token_or_device_id(id))
     }
 }

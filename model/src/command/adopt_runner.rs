@@ -1,15 +1,18 @@
-//! The replicated command `AdoptRunner`, behind `stratavore runners adopt`. It gives a project and a name to an orphan: a runner that a
-//! host reported but the cluster did not know, for example after a restore from a backup (rule P14 in docs/protocol.md).
+//! The replicated command `AdoptRunner`, which implements `stratavore runners adopt`. It gives a project and a name to an orphan.
+//!
+//! A *runner* is a process that the cluster runs on a host. An *orphan* is a runner that a host reported but the cluster did not
+//! know, for example after a restore from a backup (rule P14 in docs/protocol.md). Orphans are kept in the placeholder project
+//! [`ORPHANED`].
 
 use serde::Serialize;
 
 use super::host_connect::ORPHANED;
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::id::{ProjectName, RunnerName};
-use crate::query::{known_project, resolve_runner};
+use crate::query::{require_project, resolve_runner};
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
@@ -17,20 +20,21 @@ use crate::tx::Tx;
 /// Moves an orphan into a project. From then on the runner counts against that project's quota. It keeps running on its host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AdoptRunner {
-    /// Id, unique id prefix or name.
+    /// The orphan's id, a unique prefix of its id, or its name.
     pub runner: String,
     pub project: ProjectName,
-    /// The new name. With `None` the runner keeps its generated one.
+    /// The new name. With `None` the runner keeps its generated name.
     pub name: Option<RunnerName>,
 }
 
 impl CommandHandler for AdoptRunner {
     const NAME: &'static str = "adopt_runner";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The backlog consists of the events that still await export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -51,38 +55,42 @@ impl CommandHandler for AdoptRunner {
         let name = self.name.clone().unwrap_or_else(|| runner.name.clone());
         if let Some(other) = tx.state().live_runner_named(&name).filter(|other| other.id != id) {
             let message = format!("a live runner ({}) is called {name}", other.id);
-            return Err(Rejected::new(Code::NameTaken, message, "choose another --name").field("name"));
+            return Err(Rejected::new(Code::NameTaken, message, "choose another --name").with_field("name"));
         }
+        // Clear `reason`, the explanation of the runner's state, which said that the runner is an orphan.
         let runner = RunnerRecord { project: self.project.clone(), name, reason: String::new(), ..runner };
-        tx.runner_event(EventKind::RunnerAdopted, &runner, "");
+        tx.emit_runner_event(EventKind::RunnerAdopted, &runner, "");
         tx.put_runner(runner);
-        // Adoption has no reply of its own. It uses that of a restart, which holds only the id of the runner.
+        // Nothing is restarted. Adoption reuses the `Restarted` reply, because that reply holds only the id of the runner.
+        // `stored` is the copy of the reply that is kept to answer retries.
         Ok(Success { reply: Reply::Restarted(id), stored: StoredReply::Restarted(id) })
     }
 }
 
 impl AdoptRunner {
     fn check_quota(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
-        let max = known_project(tx.state(), &self.project)?.max_runners;
-        let admitted = tx.state().admitted(&self.project);
-        if admitted < max {
+        let max_runners = require_project(tx.state(), &self.project)?.max_runners;
+        // The *admitted* runners are those that count against the quota.
+        let runner_count = tx.state().admitted_runner_count(&self.project);
+        if runner_count < max_runners {
             return Ok(());
         }
-        let message = format!("project {} has {admitted} of {max} runners", self.project);
-        let next = format!("raise it with `stratavore quotas set {} max-runners N`", self.project);
-        Err(Rejected::new(Code::QuotaReached, message, next))
+        let message = format!("project {} has {runner_count} of {max_runners} runners", self.project);
+        let advice =
+            format!("to raise the quota, run `stratavore quotas set {} max-runners N`", self.project);
+        Err(Rejected::new(Code::QuotaReached, message, advice))
     }
 }
 
 fn check_orphan(runner: &RunnerRecord) -> Result<(), Rejected> {
     if !runner.is_live() {
         let message = format!("runner {} ({}) has ended", runner.name, runner.id);
-        return Err(Rejected::new(Code::RunnerEnded, message, "launch a new one").field("runner"));
+        return Err(Rejected::new(Code::RunnerEnded, message, "launch a new runner").with_field("runner"));
     }
     if runner.project.as_str() != ORPHANED {
         let message = format!("runner {} already belongs to project {}", runner.id, runner.project);
-        let next = format!("list orphans with `stratavore runners --project {ORPHANED}`");
-        return Err(Rejected::new(Code::BadArgument, message, next).field("runner"));
+        let advice = format!("to list the orphans, run `stratavore runners --project {ORPHANED}`");
+        return Err(Rejected::new(Code::BadArgument, message, advice).with_field("runner"));
     }
     Ok(())
 }
@@ -96,35 +104,40 @@ mod tests {
     fn adopt(lab: &mut Lab, runner: RunnerId, name: Option<&str>) -> Result<Reply, Rejected> {
         let (runner, project) = (runner.to_string(), "web".parse().unwrap());
         let name = name.map(|name| name.parse().unwrap());
-        lab.user(Command::AdoptRunner(AdoptRunner { runner, project, name }))
+        lab.apply_as_admin(Command::AdoptRunner(AdoptRunner { runner, project, name }))
     }
 
-    fn orphan(lab: &mut Lab) -> RunnerId {
-        let host = lab.host("a", 4);
-        lab.create_project("web", 1).unwrap();
+    /// Creates the project `web`, and a host that reports a runner that the cluster does not know.
+    fn create_orphan(lab: &mut Lab) -> RunnerId {
+        let (slots, max_runners) = (4, 1);
+        let host = lab.add_connected_host("a", slots);
+        lab.create_project("web", max_runners).unwrap();
         let unknown_runner = lab.fresh_runner_id();
+        // An epoch identifies one start of a runner.
         let epoch = Epoch { incarnation: 1, index: 900 };
-        lab.connect(host, "boot-a", 2, vec![lab.observed(unknown_runner, epoch, 3, RunnerState::Running)]);
+        let (boot_id, connection_number, revision) = ("boot-a", 2, 3);
+        let report = lab.build_observation(unknown_runner, epoch, revision, RunnerState::Running);
+        lab.connect(host, boot_id, connection_number, vec![report]);
         unknown_runner
     }
 
     #[test]
-    fn p14_an_orphan_gets_a_project_and_a_name_and_runs_on() {
+    fn p14_an_orphan_gets_a_project_and_a_name_and_keeps_running() {
         let mut lab = Lab::new();
-        let unknown_runner = orphan(&mut lab);
+        let unknown_runner = create_orphan(&mut lab);
         let before = lab.state.runner(unknown_runner).unwrap().clone();
-        adopt(&mut lab, unknown_runner, Some("found")).unwrap();
+        adopt(&mut lab, unknown_runner, Some("new-name")).unwrap();
         let after = lab.state.runner(unknown_runner).unwrap().clone();
-        assert_eq!((after.project.as_str(), after.name.as_str()), ("web", "found"));
+        assert_eq!((after.project.as_str(), after.name.as_str()), ("web", "new-name"));
         assert_eq!((after.epoch, after.state, after.host), (before.epoch, before.state, before.host));
         assert_eq!(lab.events_of(EventKind::RunnerAdopted), 1);
         assert_eq!(adopt(&mut lab, unknown_runner, None).unwrap_err().code, Code::BadArgument);
     }
 
     #[test]
-    fn names_and_quotas_hold_for_orphans_too() {
+    fn adoption_is_refused_if_the_quota_is_reached_or_the_name_is_taken() {
         let mut lab = Lab::new();
-        let unknown_runner = orphan(&mut lab);
+        let unknown_runner = create_orphan(&mut lab);
         let launched = lab.launch("web", 1)[0];
         let name = lab.state.runner(launched).unwrap().name.to_string();
         assert_eq!(adopt(&mut lab, unknown_runner, None).unwrap_err().code, Code::QuotaReached);

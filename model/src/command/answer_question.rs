@@ -1,14 +1,15 @@
-//! The replicated command `AnswerQuestion`, behind `stratavore inbox answer` and every other way of answering except the session's own
-//! terminal. A question is an agent program's request for a permission, a choice or the approval of a plan.
+//! The replicated command `AnswerQuestion`. A question is a coding agent's request for a permission, a choice or the approval of
+//! a plan. `stratavore inbox answer` and all other clients answer with this command. An answer that is typed into the
+//! session's own terminal does not use it.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::inbox::{
-    ALLOW, ALWAYS, Answer, DENY, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL, not_found,
-    truncate_to,
+    ALLOW, ALWAYS, Answer, DENY, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL,
+    question_not_found_error, truncate_to,
 };
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
@@ -18,8 +19,10 @@ const ANSWER_SOURCES: [&str; 6] = ["api", "cli", "web", "message", "mcp", "acp"]
 /// Answers a question. Only the first answer counts (rule S7 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AnswerQuestion {
+    /// The question's id.
     pub id: String,
-    /// One of the question's choices in any letter case, or that choice's number, counted from 1. It may be empty if `text` is not.
+    /// The label of one of the question's choices (case is ignored), or that choice's number, counted from 1. It can be empty if
+    /// `text` is given.
     pub choice: String,
     /// A free-text answer, or the explanation that goes with a denial.
     pub text: String,
@@ -33,10 +36,11 @@ impl CommandHandler for AnswerQuestion {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
-    /// Users with the lowest role can read the audit log, so the labels of options and free text are left out.
+    /// Every user can read the audit log, so this leaves out what might be confidential: the answer's text, and any choice that
+    /// the coding agent has worded.
     fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add_quoted("question", [&self.id]);
         let choice = self.choice.to_lowercase();
@@ -47,25 +51,32 @@ impl CommandHandler for AnswerQuestion {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let mut question = tx.state().question(&self.id).ok_or_else(|| not_found(&self.id))?.clone();
+        let mut question =
+            tx.state().question(&self.id).ok_or_else(|| question_not_found_error(&self.id))?.clone();
         if !question.is_open() {
+            // The state "closed" means that the question ended without any answer taking effect.
             let code =
                 if question.state() == "closed" { Code::QuestionClosed } else { Code::QuestionAnswered };
-            let message =
-                format!("this answer does not count, since question {} {}", self.id, question.outcome());
+            let message = format!(
+                "this answer does not count, since question {} {}",
+                self.id,
+                question.describe_state()
+            );
             return Err(Rejected::new(code, message, "`stratavore inbox` lists the open ones"));
         }
+        // `asked` is the question's content. The kind `TERMINAL` means that the coding agent offers no way to answer remotely.
+        // The error below calls the coding agent "the program".
         if question.asked.kind == TERMINAL {
             let message = "the program takes this answer only in its own terminal";
-            let next = format!("stratavore attach {}", question.session_name);
-            return Err(Rejected::bad_argument("question", message, next));
+            let advice = format!("stratavore attach {}", question.session_name);
+            return Err(Rejected::bad_argument("question", message, advice));
         }
         if !ANSWER_SOURCES.contains(&self.through.as_str()) {
-            let next = format!("use one of {}", ANSWER_SOURCES.join(", "));
-            return Err(Rejected::bad_argument("through", "that is not a known answer source", next));
+            let advice = format!("use one of {}", ANSWER_SOURCES.join(", "));
+            return Err(Rejected::bad_argument("through", "that is not a known answer source", advice));
         }
-        let choice = self.choice_among(&question.asked)?;
-        tx.question_event(EventKind::QuestionAnswered, &question, &format!("through {}", self.through));
+        let choice = self.resolve_choice(&question.asked)?;
+        tx.emit_question_event(EventKind::QuestionAnswered, &question, &format!("through {}", self.through));
         question.answer = Some(Answer {
             choice,
             text: self.text.clone(),
@@ -79,9 +90,11 @@ impl CommandHandler for AnswerQuestion {
 }
 
 impl AnswerQuestion {
-    /// Validates the answer and returns the label of the choice. A text without a choice is a free-text answer if the question offers
-    /// options, and otherwise a denial.
-    fn choice_among(&self, asked: &QuestionContent) -> Result<String, Rejected> {
+    /// Validates the answer and returns the label of the choice.
+    ///
+    /// The answer can have a text and no choice. If the question is of the kind `OPTIONS` (multiple choice), the text is then the
+    /// answer, and the returned label is empty. For a permission or a plan, the text counts as a denial with an explanation.
+    fn resolve_choice(&self, asked: &QuestionContent) -> Result<String, Rejected> {
         if self.text.len() > QUESTION_BYTES_MAX || self.text.contains('\0') {
             let message = format!("the text exceeds {QUESTION_BYTES_MAX} bytes or contains a zero byte");
             return Err(Rejected::bad_argument(
@@ -94,15 +107,15 @@ impl AnswerQuestion {
         if self.choice.is_empty() && has_text {
             return Ok(if asked.kind == OPTIONS { String::new() } else { DENY.into() });
         }
-        let wanted = self.choice.to_lowercase();
-        let found = (choices.iter().find(|label| **label == self.choice))
-            .or_else(|| choices.iter().find(|label| label.to_lowercase() == wanted))
-            .or_else(|| choices.get(wanted.parse::<usize>().ok()?.checked_sub(1)?))
-            .filter(|_| !wanted.is_empty());
-        let Some(choice) = found else {
+        let lowercase_choice = self.choice.to_lowercase();
+        let matching_choice = (choices.iter().find(|label| **label == self.choice))
+            .or_else(|| choices.iter().find(|label| label.to_lowercase() == lowercase_choice))
+            .or_else(|| choices.get(lowercase_choice.parse::<usize>().ok()?.checked_sub(1)?))
+            .filter(|_| !lowercase_choice.is_empty());
+        let Some(choice) = matching_choice else {
             let message = format!("{:?} does not answer question {}", truncate_to(&self.choice, 80), self.id);
-            let next = format!("give a text, or one of: {}", choices.join(", "));
-            return Err(Rejected::bad_argument("choice", message, next));
+            let advice = format!("give a text, or one of: {}", choices.join(", "));
+            return Err(Rejected::bad_argument("choice", message, advice));
         };
         if has_text && (asked.kind == OPTIONS || choice != DENY) {
             let message = "the agent would not get the text: a text can only be sent alone or with deny";

@@ -1,20 +1,26 @@
-//! The replicated command `Assign` places runners on the hosts that the scheduler chose, after checking each placement again against the
-//! newest state.
+//! The replicated command `Assign` places runners on the hosts that the scheduler chose, after checking each placement again
+//! against the newest state.
 //!
-//! An epoch is one start of a runner. A project may have only so many runners at once; a runner that counts towards that limit is
-//! `admitted` and holds a quota place. A parked session has released its host, and resumes later. A runner's disconnect policy says whether
-//! it stops when its host loses contact with the cluster, and its hold says after how long.
+//! - A *runner* is one command that the cluster runs. An *epoch* is one start of a runner.
+//! - A runner is *pending* while it waits in the queue for a host.
+//! - A project can have only a limited number of runners. A runner that counts towards this limit is `admitted`: it has a
+//!   *quota place*. It can get its quota place while it is still pending. Other quotas, such as those on CPU and memory, count
+//!   only the runners that have been placed on a host.
+//! - A *parked* runner has been stopped to wait, for example until its budget for AI model usage is renewed. It resumes later.
+//! - A runner's *disconnect policy* says whether the runner stops when its host loses contact with the cluster. Its *hold* is
+//!   how long it keeps running without contact before it stops. A host's *lease* is how long the host counts as present without
+//!   contact.
 //!
-//! Cluster version 6 fixed bugs of the first release. Until an operator raises a cluster to that version, the old behaviour stays, so that
-//! old and new nodes apply entries identically.
+//! The *cluster version* selects the behaviour in force, and an operator raises it after upgrading all nodes. Behaviour that is
+//! new in `VERSION_6` stays off until then, so that old and new nodes apply log entries identically.
 
 use std::collections::BTreeMap;
 
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
-use crate::fit::{Need, fits_nowhere, misfit};
+use crate::fit::{Need, first_misfit_reason, fits_nowhere};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
-use crate::lease::{placed_hold, placed_policy};
+use crate::lease::{hold_at_placement, policy_at_placement};
 use crate::parking;
 use crate::project::ProjectRecord;
 use crate::quota::{self, Usage};
@@ -25,7 +31,7 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Maximum placements per entry.
+/// The maximum number of placements in one Raft log entry.
 pub const PLACEMENTS_MAX: usize = 1024;
 
 /// One runner on one host.
@@ -35,7 +41,7 @@ pub struct Placement {
     pub host: HostId,
 }
 
-/// Places runners; the log index becomes their epoch (rule P2 in docs/protocol.md).
+/// Places runners. The index of this command in the Raft log becomes their epoch (rule P2 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assign {
     pub placements: Vec<Placement>,
@@ -44,7 +50,8 @@ pub struct Assign {
 impl CommandHandler for Assign {
     const NAME: &'static str = "assign";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    // Nothing is placed while the event log is full of events that have not been exported yet.
+    // Each placement adds an event to the cluster's event log. The command is therefore refused while that log is full of
+    // events that still have to be exported to external systems.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -53,19 +60,24 @@ impl CommandHandler for Assign {
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));
         }
         let (mut placed, mut refused) = (Vec::new(), Vec::new());
-        let mut batches = BTreeMap::new();
-        for (at, placement) in self.placements.iter().enumerate() {
+        let mut batch_verdicts = BTreeMap::new();
+        for (index, placement) in self.placements.iter().enumerate() {
             let Placement { runner, host } = *placement;
-            // A batch is a set of runners that must start together. It is checked once, at its first placement, and `batches` keeps the
-            // result. A runner in no batch passes; so does an unknown one, which `place` refuses.
+            // A batch is a set of runners that must start together. Each batch is checked once, at its first placement. The
+            // check is skipped for a runner that is in no batch, and for an unknown runner, which `place` refuses below.
             let batch_ok = tx.state().runner(runner).is_none_or(|runner| {
                 runner.batch().is_none_or(|batch| {
-                    *batches
+                    *batch_verdicts
                         .entry(batch)
-                        .or_insert_with(|| whole_batch_fits(tx.state(), runner, &self.placements[at..]))
+                        .or_insert_with(|| whole_batch_fits(tx.state(), runner, &self.placements[index..]))
                 })
             });
-            match if batch_ok { place(tx, placement) } else { Err("its batch does not start whole".into()) } {
+            let result = if batch_ok {
+                place(tx, placement)
+            } else {
+                Err("the runners of its batch cannot all start together".into())
+            };
+            match result {
                 Ok(epoch) => placed.push((runner, epoch)),
                 Err(reason) => refused.push(RefusedPlacement { runner, host, reason }),
             }
@@ -74,43 +86,50 @@ impl CommandHandler for Assign {
     }
 }
 
-/// Whether all runners in the batch of `first` can start together. The quotas and shared resources must allow them all. `placements` must
-/// begin with one placement for each runner, in the batch's order. Each runner must be admitted and fit on its host.
+/// Whether all runners in the batch of `first` can start together. This is true if:
+///
+/// - the quotas and the shared resources (those that belong to the cluster and not to a host) are enough for the whole batch,
+/// - `placements` begins with one placement for each runner, in the batch's order, and
+/// - each runner is admitted and fits on its host.
 fn whole_batch_fits(state: &State, first: &RunnerRecord, placements: &[Placement]) -> bool {
+    // `need` is what one runner requires of a host. It is the same for all runners of a batch.
     let (need, mut loads, mut placements) = (Need::of(first), BTreeMap::new(), placements.iter());
-    if Usage::of(state).excess(&first.project, &first.spec, state.batch_of(first).count()).is_some() {
+    if Usage::from_state(state)
+        .exceeded_quota(&first.project, &first.spec, state.batch_of(first).count())
+        .is_some()
+    {
         return false;
     }
-    // `shared_capacity`: how many more such runners the cluster-wide resources, which belong to no single host, allow.
+    // `shared_capacity` is the number of additional such runners that the shared resources allow.
     state.batch_of(first).count() <= state.shared_capacity(need.constraints)
         && state.batch_of(first).all(|runner| {
             let placement =
                 placements.next().filter(|placement| placement.runner == runner.id && runner.admitted);
             placement.and_then(|placement| state.host(placement.host)).is_some_and(|host| {
                 let load = loads.entry(host.id).or_insert_with(|| state.host_load(host.id));
-                let fits = misfit(host, load, &need).is_none();
+                let fits = first_misfit_reason(host, load, &need).is_none();
                 // Add this runner to the host's load, so that the next one is checked against what is left.
-                load.take(&need);
+                load.add_runner(&need);
                 fits
             })
         })
 }
 
-/// Records in `served_at` when a runner of the project was last placed; the scheduler counts the project's waiting time from it. The
-/// time is rounded down to the minute, so that most placements need not rewrite the project's record.
+/// Records in `served_at` when a runner of the project was last placed; the scheduler counts the project's waiting time from
+/// then. The time is rounded down to the minute, so that most placements need not rewrite the project's record.
 fn record_served_at(tx: &mut Tx<'_>, project: &ProjectName) {
     let served_at = Millis(tx.now().0 - tx.now().0 % 60_000);
     if let Some(project) = tx
         .state()
         .project(project)
-        .filter(|project| project.served_at != served_at && tx.state().is_at(VERSION_6))
+        .filter(|project| project.served_at != served_at && tx.state().is_version_at_least(VERSION_6))
     {
         tx.put(ProjectRecord { served_at, ..project.clone() }.into());
     }
 }
 
-/// Places one runner and returns its new epoch, or the reason for refusing. The plan was made from an older state, so everything is
-/// checked again.
+/// Places one runner and returns its new epoch, or the reason for refusing. The scheduler chose the host from an older state,
+/// so everything is checked again.
 fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     let state = tx.state();
     let runner = state.runner(placement.runner).ok_or("there is no such runner")?;
@@ -118,13 +137,14 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if runner.state != RunnerState::Pending {
         return Err(format!("it is {}, not pending", runner.state.as_str()));
     }
-    // A runner without a quota place can start only by taking the place of another runner, the lender.
+    // A runner without a quota place can start only by borrowing the quota place of another pending runner, the lender.
     let lender = match runner.admitted {
         true => None,
         false => Some(find_lender(state, &runner.project).ok_or(QUOTA_REACHED)?),
     };
-    // The runner became pending in this same log entry, so no plan can have seen that yet (rule P2). Placing it now could also reuse the
-    // epoch of its previous start, since an epoch is the entry's index.
+    // One log entry can hold several commands. If an earlier command in this entry made the runner pending, this placement
+    // is out of date, because the scheduler chose it before that happened (rule P2). Placing the runner now could also reuse
+    // the epoch of its previous start, since an epoch is the entry's index.
     if runner.queued.index == tx.position.index {
         return Err("it became pending in this entry".into());
     }
@@ -134,15 +154,16 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if parking::waits_for_budget(state, runner) {
         return Err("it is parked for a budget".into());
     }
-    // After a restore, the runner may still be running on a host that has not yet sent its list of runners (rule P30).
-    if state.may_run_on_unlisted_host(runner) {
-        return Err("hosts that may have it have not reported since the recovery".into());
+    // After a recovery, such as a restore from a backup, a host is *unlisted* until it has sent the list of its runners. The
+    // runner might still be running on such a host (rule P30).
+    if state.might_run_on_unreported_host(runner) {
+        return Err("it might be running on a host that has not reported since the recovery".into());
     }
-    if Usage::of(state).excess(&runner.project, &runner.spec, 1).is_some() {
+    if Usage::from_state(state).exceeded_quota(&runner.project, &runner.spec, 1).is_some() {
         return Err(QUOTA_REACHED.into());
     }
-    if let Some(misfit) = misfit(host, &state.host_load(host.id), &Need::of(runner)) {
-        return Err(misfit.as_str().into());
+    if let Some(reason) = first_misfit_reason(host, &state.host_load(host.id), &Need::of(runner)) {
+        return Err(reason.as_str().into());
     }
     if state.shared_capacity(Need::of(runner).constraints) == 0 {
         return Err("a shared resource is used up".into());
@@ -153,44 +174,52 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         admitted: true,
         epoch: Some(epoch),
         host: Some(placement.host),
-        on_disconnect: placed_policy(&runner.spec, host),
-        hold_ms: placed_hold(state, &runner.spec),
+        on_disconnect: policy_at_placement(&runner.spec, host),
+        hold_ms: hold_at_placement(state, &runner.spec),
         reason: String::new(),
-        retry: runner.retry.clone().map(|retry| retry.placed(tx.now())),
+        retry: runner.retry.clone().map(|retry| retry.after_placement(tx.now())),
+        // The cluster's *incarnation* is a number that each recovery raises. `launched_in` holds the incarnation in which the
+        // runner was created or last placed, so it tells whether there has been a recovery since then (rule P30).
         launched_in: Some(epoch.incarnation),
+        // `Marks` holds extra facts about this start of the runner.
         marks: Marks {
             deadline: (runner.spec.max_runtime_ms > 0).then(|| tx.now().plus(runner.spec.max_runtime_ms)),
             // The CPU and memory that the quotas allot to a runner that requested none.
-            share: quota::share(state, &runner.project, &runner.spec),
+            share: quota::share_for(state, &runner.project, &runner.spec),
             parked: None,
+            // While the runner was pending, this named the host on which room was being made for it.
             nominated: None,
             ..runner.marks
         },
         ..runner.clone()
     };
     if let Some(lender) = lender {
-        tx.runner_event(EventKind::RunnerQueued, &lender, QUOTA_REACHED);
+        tx.emit_runner_event(EventKind::RunnerQueued, &lender, QUOTA_REACHED);
         tx.put_runner(RunnerRecord { admitted: false, reason: QUOTA_REACHED.into(), ..lender });
     }
-    tx.runner_event(EventKind::RunnerPlaced, &runner, "");
+    tx.emit_runner_event(EventKind::RunnerPlaced, &runner, "");
     record_served_at(tx, &runner.project);
     tx.put_runner(runner);
     Ok(epoch)
 }
 
-/// Finds a pending runner of the project that can lend its quota place to another, because it cannot start anyway: it fits no host, or
-/// needs more than an entire quota. The lender stays ahead of the other waiting runners, so it gets the next free quota place.
+/// Finds a pending runner of the project that can lend its quota place to another, because it cannot start anyway: it fits no
+/// host, or it alone exceeds a quota. The lender stays ahead of the other waiting runners, so it gets the next free quota
+/// place.
 fn find_lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
-    if !state.is_at(VERSION_6) {
+    if !state.is_version_at_least(VERSION_6) {
         return None;
     }
-    let is_queued = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
-    let mut queued = state.runners_of(project).filter(is_queued);
-    queued
+    let is_pending_and_admitted =
+        |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
+    let mut candidates = state.live_runners_of(project).filter(is_pending_and_admitted);
+    candidates
         .find(|runner| {
-            // `god` is an operator's reason for exempting the runner from quotas and budgets. An exempt runner never lends.
+            // If `god` is not empty, an operator has exempted the runner from quotas and budgets, and the field holds the
+            // reason. An exempt runner never lends its quota place.
             runner.spec.god.is_empty()
-                && (quota::never_fits(state, runner) || fits_nowhere(state.hosts(), &Need::of(runner)))
+                && (quota::exceeds_quota_alone(state, runner)
+                    || fits_nowhere(state.hosts(), &Need::of(runner)))
         })
         .cloned()
 }
@@ -199,12 +228,14 @@ fn find_lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
 mod tests {
     use super::*;
     use crate::Command;
+    // `Lab` is a simulated cluster. The number passed with a new host is its slots (by default a runner takes one), and the
+    // number passed with a new project is its number of quota places.
     use crate::lab::Lab;
 
     #[test]
     fn the_epoch_is_the_log_index_and_a_runner_is_placed_once() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 5).unwrap();
         let runner = lab.launch("web", 1)[0];
         let epoch = lab.assign(runner, host).unwrap();
@@ -214,60 +245,67 @@ mod tests {
     }
 
     #[test]
-    fn p9_policy_and_hold_are_fixed_by_the_placement_between_lease_and_longest_hold() {
+    fn p9_placement_sets_the_policy_and_a_hold_between_one_lease_and_the_maximum() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 9);
+        let host = lab.add_connected_host("a", 9);
         lab.create_project("web", 9).unwrap();
-        let placed = |lab: &mut Lab, hold_ms: u64| {
+        let launch_with_hold = |lab: &mut Lab, hold_ms: u64| {
             let mut launch = lab.launch_command("web", 1);
             launch.spec.on_disconnect = crate::OnDisconnect::Stop;
             launch.spec.hold_ms = hold_ms;
             let runner = launch.ids[0];
-            lab.user(Command::Launch(launch))?;
+            lab.apply_as_admin(Command::Launch(launch))?;
             lab.assign(runner, host).unwrap();
             let record = lab.state.runner(runner).unwrap();
             Ok::<_, Rejected>((record.on_disconnect, record.hold_ms))
         };
-        assert_eq!(placed(&mut lab, 0), Ok((crate::OnDisconnect::Stop, 120_000)));
-        assert_eq!(placed(&mut lab, 15_000), Ok((crate::OnDisconnect::Stop, 15_000)));
-        assert_eq!(placed(&mut lab, 600_000), Ok((crate::OnDisconnect::Stop, 600_000)));
+        assert_eq!(launch_with_hold(&mut lab, 0), Ok((crate::OnDisconnect::Stop, 120_000)));
+        assert_eq!(launch_with_hold(&mut lab, 15_000), Ok((crate::OnDisconnect::Stop, 15_000)));
+        assert_eq!(launch_with_hold(&mut lab, 600_000), Ok((crate::OnDisconnect::Stop, 600_000)));
         for hold_ms in [14_999, 600_001] {
-            let refused = placed(&mut lab, hold_ms).unwrap_err();
+            let refused = launch_with_hold(&mut lab, hold_ms).unwrap_err();
             assert_eq!((refused.code, refused.field.as_deref()), (Code::BadArgument, Some("spec.hold_ms")));
         }
     }
 
     #[test]
-    fn p9_a_hold_is_never_below_a_lease_whatever_the_cluster_was_founded_with() {
-        let Command::InitCluster(mut init) = crate::lab::init() else { panic!("not the first command") };
+    fn p9_a_hold_is_at_least_one_lease_even_if_the_default_hold_is_shorter() {
+        let Command::InitCluster(mut init) = crate::lab::init() else {
+            panic!("expected an InitCluster command")
+        };
         init.lease.hold_ms = 1000;
         let mut lab = Lab::empty();
-        lab.system(Command::InitCluster(init)).unwrap();
-        let host = lab.host("a", 4);
+        lab.apply_as_system(Command::InitCluster(init)).unwrap();
+        let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 3).unwrap();
-        let (runner, _) = lab.placed(host, crate::OnDisconnect::Stop, false);
+        let running = false;
+        let (runner, _) = lab.place_runner(host, crate::OnDisconnect::Stop, running);
         assert_eq!(lab.state.runner(runner).unwrap().hold_ms, 15_000);
     }
 
     #[test]
     fn p9_a_hold_is_never_above_the_maximum() {
-        let Command::InitCluster(mut init) = crate::lab::init() else { panic!("not the first command") };
+        let Command::InitCluster(mut init) = crate::lab::init() else {
+            panic!("expected an InitCluster command")
+        };
         init.lease.hold_ms = 2 * init.lease.hold_max_ms;
         let longest = init.lease.hold_max_ms;
         let mut lab = Lab::empty();
-        lab.system(Command::InitCluster(init)).unwrap();
-        let host = lab.host("a", 4);
+        lab.apply_as_system(Command::InitCluster(init)).unwrap();
+        let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 3).unwrap();
-        let (runner, _) = lab.placed(host, crate::OnDisconnect::Stop, false);
+        let running = false;
+        let (runner, _) = lab.place_runner(host, crate::OnDisconnect::Stop, running);
         assert_eq!(lab.state.runner(runner).unwrap().hold_ms, longest);
     }
 
     #[test]
     fn p2_an_entry_does_not_place_a_runner_that_it_made_pending() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 3).unwrap();
-        let (runner, epoch) = lab.placed(host, crate::OnDisconnect::Keep, true);
+        let running = true;
+        let (runner, epoch) = lab.place_runner(host, crate::OnDisconnect::Keep, running);
         lab.restart(runner).unwrap();
         let entry = |lab: &Lab, actor, command| crate::Entry {
             actor,
@@ -276,12 +314,14 @@ mod tests {
             term: None,
             command,
         };
-        let ended = lab.report_command(host, vec![lab.observed(runner, epoch, 2, RunnerState::Terminated)]);
+        let ended =
+            lab.report_command(host, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]);
         let ended = entry(&lab, crate::Actor::Host(host), Command::Report(ended));
         let assign = Command::Assign(Assign { placements: vec![Placement { runner, host }] });
         let assign = entry(&lab, crate::Actor::System, assign);
+        // `Command::Batch` puts several commands into one log entry. It is unrelated to a batch of runners.
         let both = entry(&lab, crate::Actor::System, Command::Batch(vec![ended, assign]));
-        let Reply::Batch(replies) = lab.apply_entry(&both).reply else { panic!("no batch") };
+        let Reply::Batch(replies) = lab.apply_entry(&both).reply else { panic!("expected a batch reply") };
         let Reply::Assigned { placed, refused } = &replies[1] else { panic!("{replies:?}") };
         assert!(placed.is_empty() && refused[0].reason.contains("in this entry"), "{replies:?}");
         assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Pending);
@@ -291,15 +331,16 @@ mod tests {
     #[test]
     fn every_placement_check_is_repeated_on_apply() {
         let mut lab = Lab::new();
-        let full = lab.host("full", 1);
-        let away = lab.join_host("away", 4);
-        let cordoned = lab.host("cordoned", 4);
+        let full = lab.add_connected_host("full", 1);
+        let never_connected = lab.join_host("away", 4);
+        let cordoned = lab.add_connected_host("cordoned", 4);
+        // A cordoned host accepts no new runners.
         lab.cordon("cordoned", true).unwrap();
         lab.create_project("web", 2).unwrap();
         let runners = lab.launch("web", 3);
         lab.assign(runners[0], full).unwrap();
         assert_eq!(lab.assign(runners[1], full).unwrap_err(), "slots");
-        assert_eq!(lab.assign(runners[1], away).unwrap_err(), "not_ready");
+        assert_eq!(lab.assign(runners[1], never_connected).unwrap_err(), "not_ready");
         assert_eq!(lab.assign(runners[1], cordoned).unwrap_err(), "cordoned");
         assert_eq!(lab.assign(runners[2], cordoned).unwrap_err(), QUOTA_REACHED);
     }
@@ -307,37 +348,41 @@ mod tests {
     #[test]
     fn a_runner_that_fits_no_host_lends_its_quota_place() {
         for (version, lent) in [(5, false), (VERSION_6, true)] {
-            let mut lab = crate::lab::founded_at(version);
-            let host = lab.host("a", 4);
+            let mut lab = crate::lab::lab_at_cluster_version(version);
+            let host = lab.add_connected_host("a", 4);
             lab.create_project("web", 1).unwrap();
             let mut huge = lab.launch_command("web", 1);
             huge.spec.slots = 5;
             let id = huge.ids[0];
-            lab.user(Command::Launch(huge)).unwrap();
+            lab.apply_as_admin(Command::Launch(huge)).unwrap();
             let runners = lab.launch("web", 2);
             assert_eq!(lab.assign(runners[0], host).is_ok(), lent);
             assert_eq!(lab.state.runner(id).unwrap().admitted, !lent);
-            assert_eq!(lab.assign(runners[1], host).unwrap_err(), QUOTA_REACHED, "there is one place only");
+            assert_eq!(
+                lab.assign(runners[1], host).unwrap_err(),
+                QUOTA_REACHED,
+                "the project has only one quota place"
+            );
         }
     }
 
     #[test]
     fn one_bad_placement_does_not_spoil_the_others() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 1);
+        let host = lab.add_connected_host("a", 1);
         lab.create_project("web", 5).unwrap();
         let runners = lab.launch("web", 2);
         let placements = runners.iter().map(|&runner| Placement { runner, host }).collect();
-        let reply = lab.system(Command::Assign(Assign { placements })).unwrap();
+        let reply = lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
         let Reply::Assigned { placed, refused } = reply else { panic!("{reply:?}") };
         assert_eq!((placed.len(), refused.len()), (1, 1));
         assert_eq!(refused[0].reason, "slots");
     }
 
     #[test]
-    fn a_plan_of_an_old_term_is_refused_whole() {
+    fn an_assign_command_from_an_old_raft_term_is_refused() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 1);
+        let host = lab.add_connected_host("a", 1);
         lab.create_project("web", 5).unwrap();
         let runner = lab.launch("web", 1)[0];
         lab.entry_term = Some(lab.term - 1);

@@ -1,6 +1,9 @@
-//! The replicated command `ChargeUsage` carries a host's reports of what its sessions have spent at model providers, and their requests for
-//! more budget (rules S9, S10 in docs/protocol.md). It stops or parks a session that has exceeded a budget. A parked session has released
-//! its host, and resumes later.
+//! The replicated command `ChargeUsage` carries a host's usage reports (rules S9, S10 in docs/protocol.md). A report says what
+//! one coding-agent session has spent at AI model providers. It can also ask for permission to spend more. *Budgets* limit this
+//! spending.
+//!
+//! If a session has exceeded a budget, the command stops or parks the session's *runner*, the process that runs the coding agent.
+//! *Parking* also stops the runner, but the session resumes later by itself.
 
 use crate::command::{CommandHandler, CommandResult, Kill, Selector, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -9,10 +12,11 @@ use crate::identity::Actor;
 use crate::parking::{Parked, Reason, park};
 use crate::reply::Reply;
 use crate::runner::Want;
-use crate::spending::{Budget, UsageReport, settle};
+use crate::spending::{Budget, UsageReport, compute_report_effects};
 use crate::tx::Tx;
 
-/// The reports contain running totals, so it is safe to apply them twice or out of order.
+/// Charges a host's usage reports to the budgets. The reports contain running totals, so it is safe to apply them twice or out of
+/// order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChargeUsage {
     pub host: HostId,
@@ -21,7 +25,9 @@ pub struct ChargeUsage {
 
 impl CommandHandler for ChargeUsage {
     const NAME: &'static str = "charge_usage";
+    // `Custom` means that `is_allowed_for` decides.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
+    // The command is available once the cluster has been upgraded to feature version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
@@ -30,25 +36,29 @@ impl CommandHandler for ChargeUsage {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         for report in &self.reports {
-            // `settle` changes nothing itself. It returns the rows to write, the events to emit, and which runner to stop or park.
-            let effects = settle(tx.state(), tx.now(), self.host, report);
+            // The effects are the rows to write to the replicated state, the events to emit, and the runner to stop or park.
+            let effects = compute_report_effects(tx.state(), tx.now(), self.host, report);
             effects.rows.into_iter().for_each(|row| tx.put(row.into()));
+            // `scope` identifies the budget that the event is about.
             for (scope, kind, reason) in effects.events {
-                Budget::event(&scope, tx, kind, &reason);
+                Budget::emit_event(&scope, tx, kind, &reason);
             }
-            // A closed report comes from a program that has ended, so there is nothing left to stop or park.
-            if let Some((id, reason)) = effects.stop.filter(|_| !report.closed)
-                && let Some(runner) = tx.state().runner(id).cloned()
+            // A report is `closed` if the coding agent has exited, so there is nothing left to stop or park.
+            if let Some((runner_id, reason)) = effects.stop.filter(|_| !report.closed)
+                && let Some(runner) = tx.state().runner(runner_id).cloned()
             {
-                tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);
-                Kill { selector: Selector::Runners(vec![id.to_string()]), force: false }.apply(tx)?;
-            } else if let Some((id, reason, request_cost)) = effects.park.filter(|_| !report.closed)
-                && let Some(runner) = tx.state().runner(id).filter(|runner| runner.want == Want::Run).cloned()
-                // A task is a session that ends by itself after the coding agent's current turn, so parking it would gain nothing.
+                tx.emit_runner_event(EventKind::BudgetEnforced, &runner, &reason);
+                Kill { selector: Selector::Runners(vec![runner_id.to_string()]), force: false }.apply(tx)?;
+            } else if let Some((runner_id, reason, request_cost)) = effects.park.filter(|_| !report.closed)
+                // Park only a runner that has not already been asked to stop.
+                && let Some(runner) = tx.state().runner(runner_id).filter(|runner| runner.want == Want::Run).cloned()
+                // A task is a session that ends by itself after the coding agent's current turn, so parking it would gain
+                // nothing.
                 && tx.state().session(report.session).is_some_and(|session| !session.summary.task)
             {
-                tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);
-                // The session resumes once its budgets cover the model request that it waits to send.
+                tx.emit_runner_event(EventKind::BudgetEnforced, &runner, &reason);
+                // The session resumes once its budgets cover `request_cost`, the cost of the model request that it is waiting to
+                // send. `room_for` is set only when a runner is parked for a different reason: to make room for another runner.
                 park(tx, runner, Parked { reason: Reason::Budget, room_for: None, request: request_cost });
             }
         }

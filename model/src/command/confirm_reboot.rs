@@ -1,21 +1,30 @@
-//! The replicated command `ConfirmReboot` ends the runners that ran under a host's earlier boot (rule P8 in docs/protocol.md). A new boot
-//! id alone proves nothing, since it may come from a clone of a machine that still runs. So the leader proposes this only when the earlier
-//! boot has not renewed its lease for the length of the runners' holds.
+//! The replicated command `ConfirmReboot` marks as ended the runners that a host was running before it rebooted (rule P8 in
+//! docs/protocol.md). A *runner* is a command that the cluster runs on a host.
 //!
-//! A runner's hold is how long it may keep running while its host has no contact with the leader. An epoch is one start of a runner. A host
-//! epoch is the period from a host's admission until it reboots or is fenced. When its host loses contact, a `stop` runner stops and may
-//! start elsewhere, while a `keep` runner runs on and is never replaced. An ended runner is settled once it is proven that none of its
-//! processes is left.
+//! A host reports a reboot by connecting with a new kernel boot id. That alone does not prove that the runners have ended: the
+//! connection might come from a clone, while the original machine still runs. The Raft leader therefore proposes this command
+//! only after it has heard nothing from the earlier boot for longer than the runners' holds.
+//!
+//! Terms used here:
+//! - When a host loses contact with the leader, its runners with the policy `stop` are stopped, so that they can start on another
+//!   host. Its runners with the policy `keep` continue, and are never replaced.
+//! - Every runner has a time limit called its *hold*. A `stop` runner is allowed to run for that long without contact with the
+//!   leader. Whatever the policy, this command ends a runner only if the earlier boot has been silent for longer than the hold.
+//! - A *fence* is the leader's declaration that the `stop` runners of a silent host are dead. The fence *covers* those runners.
+//! - An *epoch* identifies one run of a runner. A *host epoch* identifies the period from a host's admission to the cluster until
+//!   its next reboot or fence. Each is the position of the Raft log entry that began the run or the period.
+//! - An ended runner is *settled* once it is proven that none of its processes is left.
 
 use super::fence_host::check_runner_count;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::host::HostRecord;
 use crate::id::{Epoch, HostId};
 use crate::lease::{
-    earlier_boot, earlier_boots, may_run_on_clone, reboot_hold_ms, reboot_waiting, waited_enough,
+    earlier_boot_epoch, earlier_boot_epochs, has_silence_outlasted, might_run_on_clone, reboot_hold_ms,
+    runners_of_earlier_boots,
 };
-use crate::lifecycle::{HOST_REBOOTED, close_epoch};
-use crate::reply::{Code, Covered, RefusedCoverage, Rejected, Reply};
+use crate::lifecycle::{HOST_REBOOTED, end_epoch_without_report};
+use crate::reply::{Code, CoveredEpoch, RefusedCoverage, Rejected, Reply};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
@@ -25,69 +34,76 @@ pub struct ConfirmReboot {
     pub host: HostId,
     /// The host epoch of the earlier boot.
     pub host_epoch: Epoch,
-    /// How long the leader has had no renewal of that host epoch, measured by its own clock and within its term.
+    /// How long the leader has heard nothing from the earlier boot. The leader counts only the time in its current Raft term.
     pub waited_ms: u64,
     /// The runners to end, each with the epoch that ran under the earlier boot.
-    pub runners: Vec<Covered>,
+    pub runners: Vec<CoveredEpoch>,
 }
 
 impl CommandHandler for ConfirmReboot {
     const NAME: &'static str = "confirm_reboot";
     const ALLOWED_SENDERS: Senders = Senders::System;
+    // The command is valid only in the Raft term in which the leader decided on it.
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_runner_count(&self.runners)?;
         let host = tx.state().host(self.host).filter(|host| self.awaits_confirmation(tx, host));
         let Some(host) = host.cloned() else {
-            let message = format!("no reboot after host epoch {} waits to be confirmed", self.host_epoch);
-            return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
+            // Despite its name, the code `Fenced` here means only that no reboot after this host epoch awaits confirmation.
+            let message = format!("there is no unconfirmed reboot after host epoch {}", self.host_epoch);
+            return Err(Rejected::new(Code::Fenced, message, "the leader will check again automatically"));
         };
-        let (mut covered, mut refused) = (Vec::new(), Vec::new());
+        let (mut ended, mut refused) = (Vec::new(), Vec::new());
         for listed in &self.runners {
             match self.check_runner(tx, &host, listed) {
                 Ok(runner) => {
-                    close_epoch(tx, runner, HOST_REBOOTED);
-                    covered.push(*listed);
+                    end_epoch_without_report(tx, runner, HOST_REBOOTED);
+                    ended.push(*listed);
                 }
                 Err(reason) => refused.push(RefusedCoverage { runner: listed.runner, reason: reason.into() }),
             }
         }
-        if reboot_waiting(tx.state(), self.host).is_empty() {
+        // Clear the host's unconfirmed reboot once no runner from an earlier boot is left.
+        if runners_of_earlier_boots(tx.state(), self.host).is_empty() {
             tx.put_host(HostRecord { rebooted: None, ..host });
         }
-        // The reply has the same form as that of a fence: `covered` lists the runners that were ended.
-        Ok(Success::done(Reply::Fenced { covered, refused }))
+        // This command reuses the reply of a fence.
+        Ok(Success::done(Reply::Fenced { covered: ended, refused }))
     }
 }
 
 impl ConfirmReboot {
-    /// Whether `host` has an unconfirmed reboot that ended the host epoch which this command names.
+    /// Whether `host` has an unconfirmed reboot that ended `self.host_epoch`.
     fn awaits_confirmation(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
-        if tx.state().is_at(VERSION_6) {
-            return earlier_boots(tx.state(), host).contains(&self.host_epoch);
+        // From cluster version 6 on, each runner records the boot under which it ran, so several reboots can be unconfirmed at
+        // once. Older clusters record only the latest reboot.
+        if tx.state().is_version_at_least(VERSION_6) {
+            return earlier_boot_epochs(tx.state(), host).contains(&self.host_epoch);
         }
+        // `old` is the host epoch before the reboot.
         host.rebooted.is_some_and(|reboot| reboot.old == self.host_epoch)
     }
 
-    /// Returns the runner if this confirmation may end it, and otherwise the code that says why not.
+    /// Returns the runner's record if this command is allowed to end the runner. Otherwise returns a code for the reason.
     fn check_runner(
         &self,
         tx: &Tx<'_>,
         host: &HostRecord,
-        listed: &Covered,
+        listed: &CoveredEpoch,
     ) -> Result<RunnerRecord, &'static str> {
         let state = tx.state();
         let runner = state.runner(listed.runner).filter(|runner| {
             runner.epoch == Some(listed.epoch)
                 && runner.host == Some(self.host)
-                && earlier_boot(state, runner) == Some(self.host_epoch)
+                && earlier_boot_epoch(state, runner) == Some(self.host_epoch)
         });
         let runner = runner.ok_or("not_current")?;
-        if may_run_on_clone(host, runner) {
+        // If two machines have connected as this host, a `keep` runner might still run on the other one.
+        if might_run_on_clone(host, runner) {
             return Err("host_cloned");
         }
-        if waited_enough(reboot_hold_ms(state, runner), self.waited_ms) {
+        if has_silence_outlasted(reboot_hold_ms(state, runner), self.waited_ms) {
             Ok(runner.clone())
         } else {
             Err("too_early")
@@ -99,110 +115,141 @@ impl ConfirmReboot {
 mod tests {
     use super::*;
     use crate::OnDisconnect::{Keep, Stop};
-    use crate::lab::{HOLD_NOT_WAITED, HOLD_WAITED, Lab};
-    use crate::query::{self, DesiredWant};
-    use crate::{Command, EventKind, Exit, Lost, RunnerId, RunnerState};
+    use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_JUST_TOO_SHORT_MS};
+    use crate::query::{self, RequiredHostAction};
+    use crate::{Command, EventKind, Exit, LostReason, RunnerId, RunnerState};
 
-    /// A cluster with a host that runs one `keep` runner and one `stop` runner. Returns the host and the runners in that order.
-    fn lab() -> (Lab, HostId, RunnerId, RunnerId) {
+    /// Creates an in-memory cluster (a `Lab`) whose host "a" has the boot id "boot-a" and two running runners. Returns the
+    /// cluster, that host, its `keep` runner and its `stop` runner.
+    fn setup() -> (Lab, HostId, RunnerId, RunnerId) {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let (a, _) = lab.two_hosts(4);
-        let (kept, _) = lab.placed(a, Keep, true);
-        let (stopped, _) = lab.placed(a, Stop, true);
-        (lab, a, kept, stopped)
+        let (host, _) = lab.two_hosts(4);
+        let is_running = true;
+        let (keep_runner, _) = lab.place_runner(host, Keep, is_running);
+        let (stop_runner, _) = lab.place_runner(host, Stop, is_running);
+        (lab, host, keep_runner, stop_runner)
+    }
+
+    /// Connects the host with a new boot id and without reporting any runners.
+    fn report_new_boot(lab: &mut Lab, host: HostId) {
+        let connection_number = 2;
+        lab.connect(host, "boot-a2", connection_number, vec![]);
     }
 
     #[test]
-    fn p8_a_new_boot_id_places_nothing_again_before_the_hold_has_passed() {
-        let (mut lab, a, kept, stopped) = lab();
-        lab.connect(a, "boot-a2", 2, vec![]);
-        assert_eq!(lab.restart(kept).unwrap_err().code, Code::HostDisconnected);
-        for runner in [kept, stopped] {
+    fn p8_a_new_boot_id_restarts_no_runner_before_the_hold_has_passed() {
+        let (mut lab, host, keep_runner, stop_runner) = setup();
+        report_new_boot(&mut lab, host);
+        assert_eq!(lab.restart(keep_runner).unwrap_err().code, Code::HostDisconnected);
+        for runner in [keep_runner, stop_runner] {
             let record = lab.state.runner(runner).unwrap();
-            assert_eq!((record.state, record.lost), (RunnerState::Running, Some(Lost::HostRebooted)));
+            // `lost` says why the cluster does not know whether the runner still runs.
+            assert_eq!((record.state, record.lost), (RunnerState::Running, Some(LostReason::HostRebooted)));
         }
-        assert!(lab.confirm_reboot(a, HOLD_NOT_WAITED).unwrap().is_empty());
-        assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap().len(), 2);
-        let record = lab.state.runner(stopped).unwrap();
+        assert!(lab.confirm_reboot(host, WAIT_JUST_TOO_SHORT_MS).unwrap().is_empty());
+        assert_eq!(lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap().len(), 2);
+        let record = lab.state.runner(stop_runner).unwrap();
         assert_eq!((record.state, record.restarts), (RunnerState::Pending, 1));
-        let record = lab.state.runner(kept).unwrap();
-        assert_eq!((record.state, record.settled), (RunnerState::Failed, true), "never restarted by itself");
-        assert_eq!((lab.state.host(a).unwrap().rebooted, lab.state.host_load(a).runners), (None, 0));
+        let record = lab.state.runner(keep_runner).unwrap();
+        assert_eq!(
+            (record.state, record.settled),
+            (RunnerState::Failed, true),
+            "a `keep` runner is never restarted automatically"
+        );
+        assert_eq!((lab.state.host(host).unwrap().rebooted, lab.state.host_load(host).runners), (None, 0));
         assert_eq!(lab.events_of(EventKind::RunnerRestarted), 1);
-        lab.restart(kept).unwrap();
+        lab.restart(keep_runner).unwrap();
     }
 
+    /// A host that boots from an old copy of its disk must not start the runners of its earlier boot again.
     #[test]
     fn p8_runners_of_an_earlier_boot_are_not_restarted_from_an_older_disk() {
-        let (mut lab, a, kept, stopped) = lab();
-        let (starting, _) = lab.placed(a, Stop, false);
-        let before_all = Epoch { incarnation: 1, index: 1 };
-        lab.connect_seen(a, "boot-a2", 2, Some(before_all), vec![]);
-        for runner in [kept, stopped] {
-            assert_eq!(lab.state.runner(runner).unwrap().lost, Some(Lost::HostRebooted));
-            let (_, desired) = query::desired_of(&lab.state, runner).unwrap();
-            assert_eq!(desired.want, DesiredWant::Gone, "P2: nobody executes it again");
+        let (mut lab, host, keep_runner, stop_runner) = setup();
+        let is_running = false;
+        let (starting_runner, _) = lab.place_runner(host, Stop, is_running);
+        // According to the old disk, the last Raft log position that the host has seen is from before any runner started.
+        // (The type `Epoch` is also used for log positions that do not identify a run.)
+        let last_seen_by_host = Epoch { incarnation: 1, index: 1 };
+        lab.connect_seen(host, "boot-a2", 2, Some(last_seen_by_host), vec![]);
+        for runner in [keep_runner, stop_runner] {
+            assert_eq!(lab.state.runner(runner).unwrap().lost, Some(LostReason::HostRebooted));
+            let (_, desired) = query::host_and_desired_entry(&lab.state, runner).unwrap();
+            assert_eq!(
+                desired.want,
+                RequiredHostAction::Gone,
+                "rule P2: the host must not start the same epoch again"
+            );
         }
-        let (_, desired) = query::desired_of(&lab.state, starting).unwrap();
-        assert_eq!(desired.want, DesiredWant::Run, "nobody has seen that run");
-        assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap().len(), 2);
+        let (_, desired) = query::host_and_desired_entry(&lab.state, starting_runner).unwrap();
+        assert_eq!(
+            desired.want,
+            RequiredHostAction::Run,
+            "a runner that was never reported as running must still be started"
+        );
+        assert_eq!(lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap().len(), 2);
     }
 
     #[test]
-    fn p8_an_agents_report_of_a_reboot_does_not_confirm_it() {
-        let (mut lab, a, kept, stopped) = lab();
-        let rebooted = |lab: &Lab, runner: RunnerId| {
+    fn p8_a_hosts_own_report_of_a_reboot_does_not_confirm_the_reboot() {
+        let (mut lab, host, keep_runner, stop_runner) = setup();
+        let reboot_report = |lab: &Lab, runner: RunnerId| {
             let epoch = lab.state.runner(runner).unwrap().epoch.unwrap();
-            let mut seen = lab.observed(runner, epoch, 9, RunnerState::Failed);
-            seen.exit = Some(Exit { reason: HOST_REBOOTED.into(), ..Exit::default() });
-            seen
+            let mut report = lab.build_observation(runner, epoch, 9, RunnerState::Failed);
+            report.exit = Some(Exit { reason: HOST_REBOOTED.into(), ..Exit::default() });
+            report
         };
-        let (named, other) = (rebooted(&lab, kept), rebooted(&lab, stopped));
-        lab.connect(a, "boot-a2", 2, vec![named.clone()]);
-        lab.report(a, vec![named, other]).unwrap();
-        for runner in [kept, stopped] {
-            assert_eq!(lab.state.runner(runner).unwrap().lost, Some(Lost::HostRebooted));
+        let (keep_report, stop_report) = (reboot_report(&lab, keep_runner), reboot_report(&lab, stop_runner));
+        lab.connect(host, "boot-a2", 2, vec![keep_report.clone()]);
+        lab.report(host, vec![keep_report, stop_report]).unwrap();
+        for runner in [keep_runner, stop_runner] {
+            assert_eq!(lab.state.runner(runner).unwrap().lost, Some(LostReason::HostRebooted));
         }
-        assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap().len(), 2);
+        assert_eq!(lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap().len(), 2);
     }
 
     #[test]
-    fn p8_a_fence_of_the_new_boot_does_not_cover_runners_of_the_old_one() {
-        let (mut lab, a, _, stopped) = lab();
-        lab.connect(a, "boot-a2", 2, vec![]);
-        assert_eq!(lab.fence(a, u64::MAX, &[stopped]).unwrap_err().code, Code::NotCoverable);
+    fn p8_a_fence_of_the_new_boot_does_not_cover_runners_of_the_earlier_boot() {
+        let (mut lab, host, _, stop_runner) = setup();
+        report_new_boot(&mut lab, host);
+        assert_eq!(lab.fence(host, u64::MAX, &[stop_runner]).unwrap_err().code, Code::NotCoverable);
     }
 
     #[test]
     fn p8_keep_runners_of_a_cloned_host_are_not_settled() {
-        let (mut lab, a, kept, stopped) = lab();
-        lab.connect(a, "boot-a2", 2, vec![]);
-        let original = Command::HostConnect(lab.connect_command(a, "boot-a", 3, None, vec![]));
-        assert_eq!(lab.as_host(a, original).unwrap_err().code, Code::DuplicateHost);
-        assert_eq!(lab.confirm_reboot(a, u64::MAX).unwrap(), [stopped]);
-        assert!(lab.state.runner(kept).unwrap().is_live());
+        let (mut lab, host, keep_runner, stop_runner) = setup();
+        report_new_boot(&mut lab, host);
+        // The earlier boot connects again, which shows that the new boot is a clone.
+        let original_connect = Command::HostConnect(lab.connect_command(host, "boot-a", 3, None, vec![]));
+        assert_eq!(lab.as_host(host, original_connect).unwrap_err().code, Code::DuplicateHost);
+        assert_eq!(lab.confirm_reboot(host, u64::MAX).unwrap(), [stop_runner]);
+        assert!(lab.state.runner(keep_runner).unwrap().is_live());
+        // Detecting the clone has cordoned the host (closed it to new runners). By uncordoning it, an operator declares that the
+        // second machine is gone.
         lab.cordon("a", false).unwrap();
-        assert_eq!(lab.confirm_reboot(a, u64::MAX).unwrap(), [kept]);
+        assert_eq!(lab.confirm_reboot(host, u64::MAX).unwrap(), [keep_runner]);
     }
 
     #[test]
     fn p8_only_the_earlier_host_epoch_is_confirmed() {
-        let (mut lab, a, _, stopped) = lab();
-        lab.connect(a, "boot-a2", 2, vec![]);
-        let host_epoch = lab.state.host(a).unwrap().host_epoch.unwrap();
-        let runners = lab.covered(&[stopped]);
-        let confirm = ConfirmReboot { host: a, host_epoch, waited_ms: u64::MAX, runners };
-        assert_eq!(lab.system(Command::ConfirmReboot(confirm)).unwrap_err().code, Code::Fenced);
+        let (mut lab, host, _, stop_runner) = setup();
+        report_new_boot(&mut lab, host);
+        // This is the host epoch of the new boot.
+        let host_epoch = lab.state.host(host).unwrap().host_epoch.unwrap();
+        let runners = lab.covered(&[stop_runner]);
+        let confirm = ConfirmReboot { host, host_epoch, waited_ms: u64::MAX, runners };
+        assert_eq!(lab.apply_as_system(Command::ConfirmReboot(confirm)).unwrap_err().code, Code::Fenced);
     }
 
     #[test]
     fn a_reboot_ends_a_runner_that_was_asked_to_stop() {
-        let (mut lab, a, _, stopped) = lab();
-        lab.kill(&[stopped], false).unwrap();
-        lab.connect(a, "boot-a2", 2, vec![]);
-        assert_eq!(lab.state.runner(stopped).unwrap().state, RunnerState::Failed);
-        lab.confirm_reboot(a, HOLD_WAITED).unwrap();
-        assert_eq!(lab.state.runner(stopped).unwrap().state, RunnerState::Failed);
+        let (mut lab, host, _, stop_runner) = setup();
+        // `kill` asks the runner to stop. A killed runner is never restarted, whatever its policy, so it can be marked as ended
+        // before the reboot is confirmed.
+        lab.kill(&[stop_runner], false).unwrap();
+        report_new_boot(&mut lab, host);
+        assert_eq!(lab.state.runner(stop_runner).unwrap().state, RunnerState::Failed);
+        lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap();
+        assert_eq!(lab.state.runner(stop_runner).unwrap().state, RunnerState::Failed);
     }
 }

@@ -1,18 +1,18 @@
-//! The replicated command `CordonHost`, behind `stratavore hosts cordon` and `uncordon`.
+//! The replicated command `CordonHost`, which implements `stratavore hosts cordon` and `stratavore hosts uncordon`.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::query::resolve_host;
 use crate::tx::Tx;
 
-/// A cordoned host gets no new runners; existing ones keep running.
+/// A cordoned host gets no new runners (the commands that the cluster runs). Its existing runners keep running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CordonHost {
-    /// Name or id.
+    /// The host's name or id.
     pub host: String,
     /// True to cordon the host, false to uncordon it.
     pub cordoned: bool,
@@ -23,7 +23,7 @@ impl CommandHandler for CordonHost {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -34,16 +34,16 @@ impl CommandHandler for CordonHost {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
-        // Uncordoning also ends a drain, which moves the host's runners away. It also clears `cloned`, the mark that two machines have
-        // used this host's identity: the operator declares that the clone is gone.
+        // Uncordoning clears two more flags. `draining` means that the host's runners are being moved away. `cloned` means that
+        // two machines have used this host's identity; by uncordoning, the operator declares that the second machine is gone.
         let (draining, cloned) = (host.draining && self.cordoned, host.cloned && self.cordoned);
         if host.cordoned != self.cordoned {
             let kind = if self.cordoned { EventKind::HostCordoned } else { EventKind::HostUncordoned };
             let reason = "";
-            tx.host_event(kind, &host, reason);
+            tx.emit_host_event(kind, &host, reason);
             tx.put_host(HostRecord { cordoned: self.cordoned, draining, cloned, ..host });
         }
-        Ok(Success::host(id))
+        Ok(Success::with_host_id(id))
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
     fn cordoning_is_idempotent_and_reversible() {
         let mut lab = Lab::new();
         let slots = 4;
-        lab.host("a", slots);
+        lab.add_connected_host("a", slots);
         lab.cordon("a", true).unwrap();
         lab.cordon("a", true).unwrap();
         assert_eq!(lab.events_of(EventKind::HostCordoned), 1);

@@ -1,53 +1,66 @@
-//! The replicated command `CreateBearer`, behind `stratavore token create --role api` and `stratavore ui --phone`. A *bearer* is a
-//! secret that replaces a client certificate. There are three kinds: an API token, the cookie of a device, and a one-time link that admits
-//! a device. A *device* is a browser that may use the cluster's web page.
+//! The replicated command `CreateBearer`, which implements `stratavore token create --role api` and `stratavore ui --phone`.
+//!
+//! A *bearer* is a secret with which a client authenticates instead of using a certificate. There are three kinds: an API
+//! token, the cookie of a device, and a one-time link. A *device* is a browser that is allowed to use the cluster's web page. A
+//! browser becomes a device, and gets its cookie, by opening such a link.
+//!
+//! The state stores a hash of each bearer in the same table as the hashes of public keys, so a bearer's record is a
+//! [`KeyRecord`].
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::bearer::{Bearer, BearerKind, DEVICES_MAX, LINK_MS, TOKEN_MS_DEFAULT, TOKEN_MS_MAX, id_of};
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::bearer::{
+    Bearer, BearerKind, DEVICES_MAX, LINK_LIFETIME_MS, TOKEN_LIFETIME_MS_DEFAULT, TOKEN_LIFETIME_MS_MAX,
+    short_id,
+};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::event::EventKind;
 use crate::id::{NAME_BYTES_MAX, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::limits::USERS_MAX;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::{Code, Rejected};
 use crate::role::Roles;
 use crate::row::{Row, RowKey};
 use crate::tx::Tx;
 
-/// If `roles` is set, creates an API token that acts as the new user `api-ID`. Otherwise creates a link that admits a device of the
-/// caller.
+/// If `roles` is set, creates an API token, together with a user named `api-ID` that has these roles. ID is the token's short
+/// id. Otherwise creates a one-time link with which the caller can add a device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateBearer {
-    /// The hash under which the secret is registered; see [`crate::bearer::key_of`].
+    /// The hash of the secret, computed by [`crate::bearer::key_of`]. It takes the place of the hash of a public key.
     pub key: SpkiHash,
     pub roles: Option<Arc<Roles>>,
-    /// A token's lifetime. 0 selects the default.
+    /// The lifetime of an API token. 0 selects the default.
     pub ttl_ms: u64,
-    /// The name of the device that the link will admit.
+    /// The name of the device that the link will add. Not needed for an API token.
     pub name: String,
 }
 
 impl CommandHandler for CreateBearer {
     const NAME: &'static str = "create_bearer";
+    // `Custom` means that `is_allowed_for` decides.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    // The command is refused while the cluster's queue of events that await export is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         matches!(actor, Actor::User(_))
     }
 
+    /// The cluster compares this hash to recognise a retry of the request.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
-        audit.add("id", id_of(&self.key));
+        audit.add("id", short_id(&self.key));
         match &self.roles {
             Some(roles) => {
                 audit.add("ttl_ms", self.ttl_ms);
@@ -63,53 +76,57 @@ impl CommandHandler for CreateBearer {
         }
         let (kind, identity, ttl_ms) = match &self.roles {
             Some(roles) => (BearerKind::Token, self.add_user(tx, roles)?, self.token_lifetime_ms()?),
-            None => (BearerKind::Link, self.prepare_link(tx)?, LINK_MS),
+            None => (BearerKind::Link, self.prepare_link(tx)?, LINK_LIFETIME_MS),
         };
         let (name, created_by, now) = (self.name.clone(), tx.actor.clone(), tx.now());
         let bearer = Some(Arc::new(Bearer { kind, name, created_by, expires_at: now.plus(ttl_ms) }));
-        let key =
+        // `spki` normally holds the hash of a public key. `token` does not mean an API token: it is set only for a public key
+        // whose owner joined the cluster with a one-time secret, a join token.
+        let record =
             KeyRecord { spki: self.key, identity, registered_at: now, token: None, removed: false, bearer };
-        tx.put(Row::Key(key));
-        Ok(Success::token(id_of(&self.key)))
+        tx.put(Row::Key(record));
+        Ok(Success::with_token_or_device_id(short_id(&self.key)))
     }
 }
 
 fn secret_reused() -> Rejected {
-    Rejected::new(Code::IdTaken, "this secret was used before", "make a new one").field("secret_sha256")
+    Rejected::new(Code::IdTaken, "this secret was used before", "make a new one").with_field("secret_sha256")
 }
 
 impl CreateBearer {
     fn token_lifetime_ms(&self) -> Result<u64, Rejected> {
         match self.ttl_ms {
-            0 => Ok(TOKEN_MS_DEFAULT),
-            1..=TOKEN_MS_MAX => Ok(self.ttl_ms),
+            0 => Ok(TOKEN_LIFETIME_MS_DEFAULT),
+            1..=TOKEN_LIFETIME_MS_MAX => Ok(self.ttl_ms),
             _ => {
                 Err(Rejected::bad_argument("ttl_ms", "an API token lasts 366 days at most", "shorten --ttl"))
             }
         }
     }
 
-    /// Creates the user as whom an API token acts.
+    /// Creates the user that an API token authenticates as.
     fn add_user(&self, tx: &mut Tx<'_>, roles: &Arc<Roles>) -> Result<Actor, Rejected> {
-        let id = id_of(&self.key);
+        let id = short_id(&self.key);
         let name: UserName = format!("api-{id}").parse().map_err(|error| Rejected::bad_name("id", &error))?;
         if tx.state().user(&name).is_some() {
             return Err(secret_reused());
         }
+        // User records are never deleted, so removed users and expired API tokens count too.
         if tx.state().users().len() >= USERS_MAX {
             let message = format!("the cluster has had {USERS_MAX} users and API tokens, the most it holds");
             return Err(Rejected::new(Code::TooMany, message, "use a token that exists"));
         }
         for project in roles.projects.keys() {
-            known_project(tx.state(), project)?;
+            require_project(tx.state(), project)?;
         }
         let (created_at, roles) = (tx.now(), Some(roles.clone()));
         tx.put(Row::User(UserRecord { name: name.clone(), created_at, removed: false, roles, demotions: 0 }));
-        tx.event(EventKind::TokenCreated, &format!("token {id} for the API"));
+        tx.emit_event(EventKind::TokenCreated, &format!("token {id} for the API"));
         Ok(Actor::User(name))
     }
 
-    /// Checks that the caller may have another link, deletes their oldest expired or revoked ones, and returns the caller.
+    /// Checks the device name and the caller's limit on devices and links. Of the caller's expired or revoked devices and
+    /// links, it keeps the newest [`DEVICES_MAX`] and deletes the rest. Returns the caller, who will own the new link.
     fn prepare_link(&self, tx: &mut Tx<'_>) -> Result<Actor, Rejected> {
         if self.name.is_empty() || self.name.len() > NAME_BYTES_MAX || self.name.contains(char::is_control) {
             let message = format!("a device's name is one line of 1 to {NAME_BYTES_MAX} bytes");
@@ -139,7 +156,8 @@ mod tests {
     use crate::lab::Lab;
     use crate::role::UserRole;
 
-    fn link(number: u8) -> Command {
+    /// Returns a command that creates a link whose hash is `number`, repeated.
+    fn create_link(number: u8) -> Command {
         Command::CreateBearer(CreateBearer {
             key: [number; 32],
             roles: None,
@@ -149,41 +167,43 @@ mod tests {
     }
 
     #[test]
-    fn a_person_has_a_bounded_number_of_rows() {
+    fn the_number_of_stored_links_per_person_is_limited() {
         let mut lab = Lab::new();
         let before = lab.state.keys().count();
         for round in 0..4 {
             for number in 0..32 {
-                lab.user(link(100 + round * 32 + number)).unwrap();
+                lab.apply_as_admin(create_link(100 + round * 32 + number)).unwrap();
             }
-            assert_eq!(lab.user(link(99)).unwrap_err().code, Code::TooMany);
-            lab.pass(LINK_MS);
+            assert_eq!(lab.apply_as_admin(create_link(99)).unwrap_err().code, Code::TooMany);
+            lab.advance_clock(LINK_LIFETIME_MS);
         }
+        // The valid links of the last round remain, and so do the expired links of the round before.
         assert_eq!(lab.state.keys().count(), before + 2 * DEVICES_MAX);
     }
 
     #[test]
-    fn a_link_admits_one_device_while_it_is_fresh() {
+    fn a_link_adds_only_one_device_and_only_before_it_expires() {
         let mut lab = Lab::new();
         let admit = |link, key| Command::AdmitDevice(AdmitDevice { link: [link; 32], key: [key; 32] });
-        lab.user(link(100)).unwrap();
-        lab.user(link(101)).unwrap();
-        lab.user(admit(100, 110)).unwrap();
+        lab.apply_as_admin(create_link(100)).unwrap();
+        lab.apply_as_admin(create_link(101)).unwrap();
+        lab.apply_as_admin(admit(100, 110)).unwrap();
+        // Link 100 is already used, and 110 is a device's cookie instead of a link.
         for (link, key) in [(100, 111), (110, 112)] {
-            assert_eq!(lab.user(admit(link, key)).unwrap_err().code, Code::TokenUsed);
+            assert_eq!(lab.apply_as_admin(admit(link, key)).unwrap_err().code, Code::TokenUsed);
         }
-        lab.pass(LINK_MS);
-        assert_eq!(lab.user(admit(101, 113)).unwrap_err().code, Code::TokenUsed);
+        lab.advance_clock(LINK_LIFETIME_MS);
+        assert_eq!(lab.apply_as_admin(admit(101, 113)).unwrap_err().code, Code::TokenUsed);
         assert_eq!(lab.events_of(EventKind::DeviceAdmitted), 1);
     }
 
     #[test]
-    fn a_token_does_not_count_as_the_last_admin() {
+    fn the_last_human_admin_cannot_be_removed_even_if_an_api_token_has_the_admin_role() {
         let mut lab = Lab::new();
-        let roles = Some(Arc::new(Roles::everywhere(UserRole::Admin)));
+        let roles = Some(Arc::new(Roles::cluster_wide(UserRole::Admin)));
         let token = CreateBearer { key: [100; 32], roles, ttl_ms: 0, name: String::new() };
-        lab.user(Command::CreateBearer(token)).unwrap();
+        lab.apply_as_admin(Command::CreateBearer(token)).unwrap();
         let remove = Command::RemoveUser(RemoveUser { user: "admin".parse().unwrap() });
-        assert_eq!(lab.user(remove).unwrap_err().code, Code::LastAdmin);
+        assert_eq!(lab.apply_as_admin(remove).unwrap_err().code, Code::LastAdmin);
     }
 }

@@ -1,9 +1,14 @@
-//! The replicated command `CreateProject`, behind `stratavore new`.
+//! The replicated command `CreateProject`, behind `stratavore new`. A *project* is a name with a directory, a default command
+//! line and quotas. A *runner* is one program that the cluster runs in a project.
+//!
+//! The *cluster version* determines which features the cluster uses. An operator raises it after all nodes have been upgraded.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::{PROJECTS_MAX, check_command, check_path, truncate_text};
@@ -16,19 +21,20 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateProject {
     pub name: ProjectName,
-    /// Directory on the hosts.
+    /// The project's directory on the hosts, the machines that execute its runners.
     pub path: String,
-    /// The default command. If it is empty, the host's `$SHELL` runs.
+    /// The command line that a runner executes by default. If it is empty, the host's `$SHELL` runs.
     pub command: Vec<String>,
-    /// How many runners may be live at once. 0 means [`crate::project::MAX_RUNNERS_DEFAULT`].
+    /// The limit on the project's *live* runners, those that have not ended. 0 means [`crate::project::MAX_RUNNERS_DEFAULT`].
     pub max_runners: u32,
-    /// The kind of coding agent that the project's sessions run, such as `claude`. If empty, it is inferred from the command.
+    /// The kind of coding agent that the project uses, such as `claude` for Claude Code. If empty, it is inferred from
+    /// `command`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
     /// The memory quota, or 0 for none. Before cluster version 6 the API refuses this field and `time_zone`.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_memory_bytes: u64,
-    /// The time zone of the project's budgets and schedules.
+    /// The time zone of the project's spending budgets and scheduled launches.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_zone: String,
 }
@@ -36,10 +42,12 @@ pub struct CreateProject {
 impl CommandHandler for CreateProject {
     const NAME: &'static str = "create_project";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    /// Each change is recorded as an event, which the cluster keeps until it has been exported. This command is refused when that
+    /// backlog of events is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -61,7 +69,7 @@ impl CommandHandler for CreateProject {
         if tx.state().project(&self.name).is_some() {
             let message = format!("project {} exists", self.name);
             let next = format!("launch in it with `stratavore {}`, or choose another name", self.name);
-            return Err(Rejected::new(Code::ProjectExists, message, next).field("name"));
+            return Err(Rejected::new(Code::ProjectExists, message, next).with_field("name"));
         }
         if tx.state().projects().len() >= PROJECTS_MAX {
             let message = format!("there are {PROJECTS_MAX} projects, the most that a cluster holds");
@@ -70,7 +78,7 @@ impl CommandHandler for CreateProject {
         check_path("path", &self.path)?;
         check_command(tx.state(), "command", &self.command)?;
         let max_runners = if self.max_runners == 0 { MAX_RUNNERS_DEFAULT } else { self.max_runners };
-        check_quota(max_runners)?;
+        check_max_runners(max_runners)?;
         crate::quota::check_amount(crate::quota::Resource::Memory, self.max_memory_bytes)?;
         let created_at = tx.now();
         tx.put(Row::from(ProjectRecord {
@@ -79,25 +87,34 @@ impl CommandHandler for CreateProject {
             command: self.command.clone(),
             max_runners,
             created_at,
+            // The number of runner names generated so far.
             names_given: 0,
+            // The project's share of a busy cluster, relative to other projects. 0 counts as 1.
             weight: 0,
+            // The weakest isolation: runners use the same Unix user as the daemon that starts them.
             isolation: crate::Isolation::Process,
+            // When one of the project's runners was last assigned to a host; 0 means never.
             served_at: crate::Millis(0),
             max_cpu_milli: 0,
             max_memory_bytes: self.max_memory_bytes,
             time_zone: truncate_text(&self.time_zone),
+            // The content of the project's `.stratavore.yaml`, which is stored when a runner is launched.
             file: None,
-            // Nodes of the first release would drop this field, so it is stored only from cluster version 6 on (rule P22 in
-            // docs/protocol.md).
-            agent: if tx.state().is_at(VERSION_6) { truncate_text(&self.agent) } else { String::new() },
+            // Nodes that run an older release would drop this field, and all nodes must store the same record. It is therefore
+            // stored only from cluster version 6 on (rule P22 in docs/protocol.md).
+            agent: if tx.state().is_version_at_least(VERSION_6) {
+                truncate_text(&self.agent)
+            } else {
+                String::new()
+            },
         }));
-        tx.project_event(EventKind::ProjectCreated, &self.name, "");
-        Ok(Success::project(self.name.clone()))
+        tx.emit_project_event(EventKind::ProjectCreated, &self.name, "");
+        Ok(Success::with_project_name(self.name.clone()))
     }
 }
 
 /// Checks that a project's limit on live runners is in the allowed range.
-pub(super) fn check_quota(max_runners: u32) -> Result<(), Rejected> {
+pub(super) fn check_max_runners(max_runners: u32) -> Result<(), Rejected> {
     if (1..=MAX_RUNNERS_LIMIT).contains(&max_runners) {
         return Ok(());
     }
@@ -111,7 +128,7 @@ mod tests {
     use crate::lab::Lab;
 
     #[test]
-    fn default_quota_is_five() {
+    fn max_runners_defaults_to_five() {
         let mut lab = Lab::new();
         lab.create_project("web", 0).unwrap();
         assert_eq!(lab.project("web").max_runners, 5);
@@ -124,7 +141,7 @@ mod tests {
         assert_eq!(lab.create_project("web", 1).unwrap_err().code, Code::ProjectExists);
         let rejected = lab.create_project("big", MAX_RUNNERS_LIMIT + 1).unwrap_err();
         assert_eq!(rejected.field.as_deref(), Some("max_runners"));
-        let relative = CreateProject {
+        let with_relative_path = CreateProject {
             name: "rel".parse().unwrap(),
             path: "srv".into(),
             command: vec![],
@@ -133,7 +150,7 @@ mod tests {
             max_memory_bytes: 0,
             time_zone: String::new(),
         };
-        let rejected = lab.user(crate::Command::CreateProject(relative)).unwrap_err();
+        let rejected = lab.apply_as_admin(crate::Command::CreateProject(with_relative_path)).unwrap_err();
         assert_eq!(rejected.field.as_deref(), Some("path"));
     }
 }

@@ -1,28 +1,29 @@
-//! The replicated command `CreateSchedule`, behind `stratavore launch --at` and `--cron`.
+//! The replicated command `CreateSchedule`, which implements `stratavore launch --at` and `stratavore launch --cron`. A *launch*
+//! is a request to start one or more *runners*, the commands that the cluster runs on its hosts.
 
 use crate::audit::Arguments;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_6, hash,
+    BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_6, hash_payload,
 };
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::schedule::{SCHEDULES_MAX, ScheduleRecord};
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Stores a launch for later.
+/// Creates a schedule: a stored launch that happens later, once or repeatedly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateSchedule {
     /// The new schedule's id, which is the same in every retry of the request.
     pub id: String,
-    /// The launch to repeat. Its runner ids are ignored; only their number is used.
+    /// The launch to schedule. Of its list of runner ids only the length is used, as the number of runners to start.
     pub launch: Launch,
     /// The cron pattern, or empty for a launch that happens only once.
     pub cron: String,
-    /// The time zone in which `cron` is read.
+    /// The time zone in which `cron` is interpreted.
     pub time_zone: String,
     /// When the first launch is due.
     pub first_at: Millis,
@@ -31,12 +32,16 @@ pub struct CreateSchedule {
 impl CommandHandler for CreateSchedule {
     const NAME: &'static str = "create_schedule";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is refused until the cluster has been upgraded to version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    // The cluster exports its events to Postgres or RabbitMQ. The *backlog* holds the events that still await export, and this
+    // command is refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
-    /// The hash leaves out `first_at`, because a retry computes it anew.
+    /// The hash by which a retry is recognised as the same request. It leaves out `first_at`, because a retry computes that time
+    /// anew.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(&(self.launch.without_ids(), &self.cron, &self.time_zone))
+        hash_payload::<Self>(&(self.launch.without_ids(), &self.cron, &self.time_zone))
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -52,19 +57,22 @@ impl CommandHandler for CreateSchedule {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Launch { project, ids, name, spec, no_queue } = self.launch.clone();
+        // `spec` describes what to run. Its `session` is a conversation with a coding agent, and has an `origin` if it starts
+        // from a copy of another session (a fork) or from uploaded files.
         if spec.session.as_ref().is_some_and(|session| session.resumes || session.origin.is_some()) {
-            let next = "let it begin in the project's directory";
+            let advice = "schedule a new session that starts in the project's directory";
             return Err(Rejected::bad_argument(
                 "spec.session",
                 "a schedule cannot resume or fork a session, or upload a tree",
-                next,
+                advice,
             ));
         }
-        // This only validates the launch. The schedule stores the spec without the project's defaults.
-        self.launch.complete_spec(tx, known_project(tx.state(), &project)?)?;
+        // This call only validates the launch. Its result includes the project's defaults, and is discarded because the schedule
+        // stores the spec without them.
+        self.launch.complete_spec(tx, require_project(tx.state(), &project)?)?;
         if tx.state().schedules().len() >= SCHEDULES_MAX {
             let message = format!("there are {SCHEDULES_MAX} schedules, the most that a cluster holds");
-            return Err(Rejected::new(Code::TooMany, message, "`stratavore schedules` lists them"));
+            return Err(Rejected::new(Code::TooMany, message, "run `stratavore schedules` to list them"));
         }
         if tx.state().schedule(&self.id).is_some() {
             return Err(Rejected::new(
@@ -73,7 +81,7 @@ impl CommandHandler for CreateSchedule {
                 "use a new request id",
             ));
         }
-        tx.project_event(EventKind::ScheduleCreated, &project, &self.id);
+        tx.emit_project_event(EventKind::ScheduleCreated, &project, &self.id);
         let schedule = ScheduleRecord {
             id: self.id.clone(),
             project,
@@ -85,6 +93,7 @@ impl CommandHandler for CreateSchedule {
             cron: truncate_text(&self.cron),
             time_zone: truncate_text(&self.time_zone),
             next_at: Some(self.first_at),
+            // These two fields describe the latest launch: the runners that it started, or why it was skipped.
             runners: Vec::new(),
             skipped: String::new(),
         };

@@ -1,35 +1,37 @@
-//! The replicated command `CreateToken`, behind `stratavore token create`. With a join token, a new node, host or user registers its key.
+//! The replicated command `CreateToken`, which implements `stratavore token create`. A join token lets one new node, host or user
+//! join the cluster and register a public key.
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::host::Labels;
 use crate::id::TokenId;
 use crate::identity::Role;
 use crate::limits::{TOKENS_MAX, check_labels};
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::{Code, Rejected};
 use crate::role::Roles;
 use crate::row::Row;
 use crate::token::{TTL_MS_DEFAULT, TTL_MS_MAX, TokenRecord, TokenState};
 use crate::tx::Tx;
 
-/// Creates a join token. The caller generated the secret; the command carries only its hash.
+/// Creates a join token. The sender generates the token's secret, and the command carries only the secret's hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateToken {
     pub id: TokenId,
-    /// What kind of member may join with it, such as a host or a user.
+    /// The kind of member that is allowed to join with the token: a node, a host or a user.
     pub role: Role,
-    /// How long the token is valid; 0 = [`crate::token::TTL_MS_DEFAULT`].
+    /// How long the token is valid. 0 means [`crate::token::TTL_MS_DEFAULT`].
     pub ttl_ms: u64,
-    /// The labels that the joining host gets. Only a token for a host may have any.
+    /// The labels that the joining host gets. They must be empty unless the token is for a host.
     pub labels: Labels,
     pub secret_sha256: [u8; 32],
-    /// The rights of the person who joins with it, such as developer in a project; none = admin. This is unrelated to `role`.
+    /// The access roles that a joining user gets, such as the developer role in one project. `None` makes the user an admin.
+    /// Despite the similar name, this is unrelated to `role`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
 }
@@ -37,10 +39,11 @@ pub struct CreateToken {
 impl CommandHandler for CreateToken {
     const NAME: &'static str = "create_token";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    /// The cluster keeps its events in a *backlog* until they have been exported. The command is refused while that is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -53,16 +56,21 @@ impl CommandHandler for CreateToken {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if tx.state().token(self.id).is_some() {
             let message = format!("token {} exists", self.id);
-            return Err(Rejected::new(Code::IdTaken, message, "retry").field("token_id"));
+            return Err(Rejected::new(Code::IdTaken, message, "retry").with_field("token_id"));
         }
         if tx.state().tokens().len() >= TOKENS_MAX {
             let message = format!("the limit of {TOKENS_MAX} tokens is reached");
-            return Err(Rejected::new(Code::TooMany, message, "old ones are removed within a day"));
+            return Err(Rejected::new(
+                Code::TooMany,
+                message,
+                "try again later; old tokens are removed within a day",
+            ));
         }
         let ttl_ms = if self.ttl_ms == 0 { TTL_MS_DEFAULT } else { self.ttl_ms };
         if ttl_ms > TTL_MS_MAX {
             let message = format!("{ttl_ms} ms is longer than {TTL_MS_MAX} ms");
-            return Err(Rejected::bad_argument("ttl_ms", message, "make a token when it is needed"));
+            let advice = "choose a shorter lifetime, and create the token shortly before it is needed";
+            return Err(Rejected::bad_argument("ttl_ms", message, advice));
         }
         if !self.labels.is_empty() && self.role != Role::Host {
             let message = format!("a {} has no labels", self.role.as_str());
@@ -70,7 +78,7 @@ impl CommandHandler for CreateToken {
         }
         check_labels("labels", &self.labels)?;
         for project in self.roles.iter().flat_map(|roles| roles.projects.keys()) {
-            known_project(tx.state(), project)?;
+            require_project(tx.state(), project)?;
         }
         let created_at = tx.now();
         tx.put(Row::from(TokenRecord {
@@ -84,8 +92,8 @@ impl CommandHandler for CreateToken {
             state: TokenState::Unused,
             roles: self.roles.clone(),
         }));
-        tx.event(EventKind::TokenCreated, &format!("token {} for a {}", self.id, self.role.as_str()));
-        Ok(Success::token(self.id))
+        tx.emit_event(EventKind::TokenCreated, &format!("token {} for a {}", self.id, self.role.as_str()));
+        Ok(Success::with_token_or_device_id(self.id))
     }
 }
 
@@ -95,11 +103,11 @@ mod tests {
     use crate::Command;
     use crate::lab::Lab;
 
-    /// Creates a token for a host, after `change` has edited the command.
+    /// Builds the command for a host token, lets `change` edit it, and applies it to the test cluster `lab`.
     fn create(lab: &mut Lab, change: impl FnOnce(&mut CreateToken)) -> Result<crate::Reply, Rejected> {
         let mut create = lab.token_command(Role::Host);
         change(&mut create);
-        lab.user(Command::CreateToken(create))
+        lab.apply_as_admin(Command::CreateToken(create))
     }
 
     #[test]
@@ -108,8 +116,8 @@ mod tests {
         create(&mut lab, |_| {}).unwrap();
         let token = lab.state.tokens().next().unwrap().clone();
         assert_eq!(token.expires_at.since(token.created_at), 300_000);
-        assert_eq!(token.shown_state(token.created_at), "unused");
-        assert_eq!(token.shown_state(token.expires_at), "expired");
+        assert_eq!(token.state_name(token.created_at), "unused");
+        assert_eq!(token.state_name(token.expires_at), "expired");
     }
 
     #[test]
@@ -117,11 +125,14 @@ mod tests {
         let mut lab = Lab::new();
         create(&mut lab, |_| {}).unwrap();
         let id = lab.state.tokens().next().unwrap().id;
-        assert_eq!(create(&mut lab, |c| c.id = id).unwrap_err().code, Code::IdTaken);
-        assert_eq!(create(&mut lab, |c| c.ttl_ms = u64::MAX).unwrap_err().code, Code::BadArgument);
-        let labelled = create(&mut lab, |c| {
-            c.role = Role::User;
-            c.labels.insert("a".into(), "b".into());
+        assert_eq!(create(&mut lab, |command| command.id = id).unwrap_err().code, Code::IdTaken);
+        assert_eq!(
+            create(&mut lab, |command| command.ttl_ms = u64::MAX).unwrap_err().code,
+            Code::BadArgument
+        );
+        let labelled = create(&mut lab, |command| {
+            command.role = Role::User;
+            command.labels.insert("a".into(), "b".into());
         });
         assert_eq!(labelled.unwrap_err().field.as_deref(), Some("labels"));
     }

@@ -1,6 +1,9 @@
-//! The replicated command `CutKeys`, behind `stratavored restore --removed-keys FILE`. It revokes the keys that were removed after the
-//! backup was taken, which the restore would otherwise bring back (rule P30 in docs/protocol.md). A key is identified by the hash of its
-//! SubjectPublicKeyInfo (`spki`).
+//! The replicated command `CutKeys`, which implements `stratavored restore --removed-keys FILE`. Nodes, hosts and users
+//! authenticate with public keys. If a key was revoked after a backup was taken, restoring that backup would make the key valid
+//! again. This command prevents that by revoking ("cutting") such keys in the restored state (rule P30 in docs/protocol.md).
+//!
+//! A key is identified by the hash of its SubjectPublicKeyInfo (`spki`). The row of a revoked key stays in the replicated state,
+//! marked as `removed`.
 
 use super::RemoveHost;
 use super::change_ca::mark_ca_exposed;
@@ -13,10 +16,10 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Maximum keys per entry, at about 60 bytes each.
+/// The most keys in one command. It limits the size of the Raft entry, in which each key takes about 60 bytes.
 pub const CUT_KEYS_MAX: usize = 8192;
 
-/// Revokes the keys. A host that has no valid key left is removed too.
+/// Revokes the keys. A host that has no valid key left is removed from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CutKeys {
     /// Each key's hash, with the node, host or user that the key belongs to.
@@ -32,7 +35,7 @@ impl CommandHandler for CutKeys {
             let message = format!("{} keys exceed the limit of {CUT_KEYS_MAX}", self.keys.len());
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));
         }
-        let (mut revoked, mut has_node_key) = (0, false);
+        let (mut revoked_count, mut revoked_a_node_key) = (0, false);
         for (spki, identity) in &self.keys {
             let stored = tx.state().key(spki).cloned();
             let Some(key) =
@@ -41,31 +44,35 @@ impl CommandHandler for CutKeys {
                 continue;
             };
             let host = host_of(&key.identity);
-            has_node_key |= matches!(key.identity, Actor::Node(_));
+            revoked_a_node_key |= matches!(key.identity, Actor::Node(_));
             tx.put(Row::Key(KeyRecord { removed: true, ..key }));
-            revoked += 1;
+            revoked_count += 1;
             if let Some(host) = host {
                 remove_if_keyless(tx, host)?;
             }
         }
-        if has_node_key {
-            // A removed node knows the key of the cluster's certificate authority (CA).
+        if revoked_a_node_key {
+            // A node whose key was revoked still knows the private key of the cluster's certificate authority (CA), so the CA
+            // must be replaced.
             mark_ca_exposed(tx);
         }
-        tx.event(EventKind::KeysRevoked, &format!("{revoked} of {}", self.keys.len()));
+        tx.emit_event(EventKind::KeysRevoked, &format!("{revoked_count} of {}", self.keys.len()));
         Ok(Success::done(Reply::Done))
     }
 }
 
-/// Builds the row for a key that was both added and removed after the backup, so that it is never accepted again. A host's key is recorded
-/// even if the host is unknown: the host is then told that it was removed, and the cluster does not wait for its runners (rule P30). The
-/// key of an unknown node or user admits nobody anyway.
+/// Builds the row for a key that was both added and revoked after the backup, so that the key is never accepted again. Returns
+/// `None` for the key of an unknown node or user, which is refused even without a row.
+///
+/// Hosts are treated differently once the cluster version (the set of enabled features) is 6 or higher. When an unknown host then
+/// tries to connect, the restored cluster waits for it to report which commands it runs, so that none starts twice (rule P30).
+/// A revoked host must not cause that wait. Its key therefore always gets a row, and the host is told that it was removed.
 fn row_for_unknown_key(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<KeyRecord> {
     let state = tx.state();
     let needs_row = match identity {
         Actor::System => false,
         Actor::Node(id) => state.node(*id).is_some(),
-        Actor::Host(id) => state.is_at(VERSION_6) || state.host(*id).is_some(),
+        Actor::Host(id) => state.is_version_at_least(VERSION_6) || state.host(*id).is_some(),
         Actor::User(name) => state.user(name).is_some(),
     };
     let registered_at = tx.now();
@@ -82,10 +89,10 @@ const fn host_of(identity: &Actor) -> Option<HostId> {
     }
 }
 
-/// Removes a host whose keys are all revoked, since that means that it was removed after the backup (rule P18).
+/// Removes the host if all its keys are revoked. That happens only if the host was removed after the backup (rule P18).
 fn remove_if_keyless(tx: &mut Tx<'_>, host: HostId) -> Result<(), Rejected> {
-    let present = tx.state().host(host).is_some_and(|host| host.state != HostState::Removed);
-    if present && tx.state().keys_of(&Actor::Host(host)).all(|key| key.removed) {
+    let is_member = tx.state().host(host).is_some_and(|host| host.state != HostState::Removed);
+    if is_member && tx.state().keys_of(&Actor::Host(host)).all(|key| key.removed) {
         RemoveHost { host: host.to_string(), force: true }.apply(tx)?;
     }
     Ok(())
@@ -96,53 +103,59 @@ mod tests {
     use super::*;
     use crate::command::RegisterKey;
     use crate::lab::Lab;
-    use crate::query::{Admission, admission};
+    use crate::query::{Admission, check_admission};
     use crate::{Command, OnDisconnect, RunnerState};
 
+    /// Applies `CutKeys` in `lab`, an in-memory cluster state for tests.
     fn revoke(lab: &mut Lab, keys: Vec<(SpkiHash, Actor)>) -> Result<Reply, Rejected> {
-        lab.system(Command::CutKeys(CutKeys { keys }))
+        lab.apply_as_system(Command::CutKeys(CutKeys { keys }))
     }
 
     #[test]
     fn p30_a_host_whose_keys_were_removed_after_the_backup_is_removed_again() {
         let mut lab = Lab::new();
-        lab.create_project("web", 3).unwrap();
-        let (a, b) = lab.two_hosts(4);
+        // A runner is a command that the cluster runs on a host.
+        let runners_max = 3;
+        lab.create_project("web", runners_max).unwrap();
+        let slots = 4;
+        let (a, b) = lab.two_hosts(slots);
         let is_running = true;
-        let (runner, _) = lab.placed(a, OnDisconnect::Keep, is_running);
+        let (runner, _) = lab.place_runner(a, OnDisconnect::Keep, is_running);
         let spki = lab.state.host(a).unwrap().spki;
         revoke(&mut lab, vec![(spki, Actor::Host(a))]).unwrap();
         assert_eq!(lab.state.host(a).unwrap().state, HostState::Removed);
-        assert_eq!(admission(&lab.state, &spki, &Actor::Host(a)), Admission::Removed);
+        assert_eq!(check_admission(&lab.state, &spki, &Actor::Host(a)), Admission::Removed);
         let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.state, record.reason.as_str()), (RunnerState::Failed, "lost_with_host"));
         assert_ne!(lab.state.host(b).unwrap().state, HostState::Removed);
+        // Revoking the same key again is not an error.
         revoke(&mut lab, vec![(spki, Actor::Host(a))]).unwrap();
     }
 
     #[test]
     fn p30_revoking_one_old_key_does_not_remove_the_host() {
         let mut lab = Lab::new();
-        let a = lab.host("a", 4);
+        let slots = 4;
+        let a = lab.add_connected_host("a", slots);
         let old = lab.state.host(a).unwrap().spki;
-        lab.as_host(a, Command::RegisterKey(RegisterKey { present: old, new: [77; 32] })).unwrap();
+        lab.as_host(a, Command::RegisterKey(RegisterKey { current: old, new: [77; 32] })).unwrap();
         revoke(&mut lab, vec![(old, Actor::Host(a)), ([78; 32], Actor::Host(a))]).unwrap();
-        assert_eq!(admission(&lab.state, &old, &Actor::Host(a)), Admission::Removed);
+        assert_eq!(check_admission(&lab.state, &old, &Actor::Host(a)), Admission::Removed);
         assert_eq!(
-            admission(&lab.state, &[78; 32], &Actor::Host(a)),
+            check_admission(&lab.state, &[78; 32], &Actor::Host(a)),
             Admission::Removed,
-            "not in the backup"
+            "a key that is not in the backup is revoked too"
         );
-        assert_eq!(admission(&lab.state, &[77; 32], &Actor::Host(a)), Admission::Admitted);
+        assert_eq!(check_admission(&lab.state, &[77; 32], &Actor::Host(a)), Admission::Admitted);
     }
 
     #[test]
-    fn keys_of_unknown_users_are_skipped_and_users_may_not_send_it() {
+    fn keys_of_unknown_users_are_skipped_and_unauthorized_or_oversized_commands_are_refused() {
         let mut lab = Lab::new();
         let nobody = Actor::User("nobody".parse().unwrap());
         revoke(&mut lab, vec![([79; 32], nobody)]).unwrap();
         assert!(lab.state.key(&[79; 32]).is_none());
-        let refused = lab.user(Command::CutKeys(CutKeys { keys: vec![] })).unwrap_err();
+        let refused = lab.apply_as_admin(Command::CutKeys(CutKeys { keys: vec![] })).unwrap_err();
         assert_eq!(refused.code, Code::NotAllowed);
         let many = vec![([79; 32], Actor::System); CUT_KEYS_MAX + 1];
         assert_eq!(revoke(&mut lab, many).unwrap_err().code, Code::TooMany);

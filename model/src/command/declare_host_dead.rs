@@ -1,30 +1,37 @@
-//! The replicated command `DeclareHostDead`, behind `stratavore hosts declare-dead`: an operator declares that nothing runs on an
-//! unresponsive host (rule P30 in docs/protocol.md).
+//! The replicated command `DeclareHostDead`, which implements `stratavore hosts declare-dead`. With it, an operator declares that
+//! nothing is running on an unresponsive host any more (rule P30 in docs/protocol.md).
 //!
-//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or its runners are declared dead.
-//! To cover a runner's epoch is to record it as dead: the host is not admitted again while it reports that epoch as running.
+//! A *runner* is a program that the cluster runs on a host, and an *epoch* is one start of a runner. To *cover* an epoch is to
+//! record it as dead: the cluster refuses the host's connections for as long as the host reports that epoch as running.
+//!
+//! A host has epochs of its own. A *host epoch* begins when the cluster accepts the host's connection, and ends when the host
+//! reboots or its runners are declared dead.
 
 use serde::Serialize;
 
 use super::declare_runner_dead::check_not_placed_since;
 use super::fence_host::end_host_epoch;
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::Epoch;
-use crate::lifecycle::{DECLARED_DEAD, close_epoch};
+use crate::lifecycle::{DECLARED_DEAD, end_epoch_without_report};
 use crate::query::resolve_host;
-use crate::reply::{Code, Covered, Rejected};
+use crate::reply::{Code, CoveredEpoch, Rejected};
 use crate::tx::Tx;
 
-/// Ends the host epoch and covers all of the host's runners. The event names the operator.
+/// Ends the host epoch and covers the epochs of all of the host's runners. The resulting event records which operator did this.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DeclareHostDead {
-    /// Name or id.
+    /// The host's name or id.
     pub host: String,
-    /// The log position of the state that the operator saw; runners placed later make the command fail. `None` skips this check. The field
-    /// is left out of the request's hash, so that a repetition counts as a retry even if the operator has seen newer state (rule P25).
+    /// The Raft log position of the state that the operator saw. The command fails if a runner was placed on the host after that
+    /// position; `None` skips this check. The type is [`Epoch`] because an epoch is identified by the log position at which its
+    /// runner was placed.
+    ///
+    /// The field is left out of `payload_hash`, by which the cluster recognises a retried request. A repeated request therefore
+    /// counts as a retry even if the operator has seen newer state since (rule P25).
     #[serde(skip)]
     pub seen: Option<Epoch>,
 }
@@ -34,7 +41,7 @@ impl CommandHandler for DeclareHostDead {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -45,23 +52,25 @@ impl CommandHandler for DeclareHostDead {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         if host.state == HostState::Ready {
-            let message = format!("host {} answers", host.name);
-            let next = format!("empty it with `stratavore hosts drain {}`", host.name);
-            return Err(Rejected::new(Code::HostReachable, message, next).field("host"));
+            let message = format!("host {} is still reachable", host.name);
+            let next_step = format!("to move its runners away, run `stratavore hosts drain {}`", host.name);
+            return Err(Rejected::new(Code::HostReachable, message, next_step).with_field("host"));
         }
         let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
         check_not_placed_since(self.seen, &runners)?;
-        tx.host_event(EventKind::HostDeclaredDead, &host, "");
-        let covered =
-            runners.iter().filter_map(|runner| Some(Covered { runner: runner.id, epoch: runner.epoch? }));
+        tx.emit_host_event(EventKind::HostDeclaredDead, &host, "");
+        let covered = runners
+            .iter()
+            .filter_map(|runner| Some(CoveredEpoch { runner: runner.id, epoch: runner.epoch? }));
         let covered: Vec<_> = covered.collect();
-        // The cluster also stops waiting for the host's list of runners (`unlisted`) and for the confirmation of a reboot.
+        // The cluster also stops waiting for this host. `unlisted` is set while the host has yet to list its runners after the
+        // cluster was restored. `rebooted` is set while a reboot that the host reported is not confirmed yet.
         end_host_epoch(tx, HostRecord { unlisted: false, rebooted: None, ..host }, &covered);
         for runner in runners {
-            tx.runner_event(EventKind::RunnerDeclaredDead, &runner, "");
-            close_epoch(tx, runner, DECLARED_DEAD);
+            tx.emit_runner_event(EventKind::RunnerDeclaredDead, &runner, "");
+            end_epoch_without_report(tx, runner, DECLARED_DEAD);
         }
-        Ok(Success::host(id))
+        Ok(Success::with_host_id(id))
     }
 }
 
@@ -73,28 +82,31 @@ mod tests {
     use crate::lab::Lab;
     use crate::{Command, Reply, RunnerState};
 
-    /// Declares the host named "a" dead.
-    fn declare(lab: &mut Lab) -> Result<Reply, Rejected> {
-        lab.user(Command::DeclareHostDead(DeclareHostDead { host: "a".into(), seen: None }))
+    fn declare_host_a_dead(lab: &mut Lab) -> Result<Reply, Rejected> {
+        lab.apply_as_admin(Command::DeclareHostDead(DeclareHostDead { host: "a".into(), seen: None }))
     }
 
     #[test]
-    fn p30_everything_on_a_dead_host_is_covered_and_may_never_come_back() {
+    fn p30_a_host_declared_dead_is_refused_while_it_reports_a_covered_epoch_as_running() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, b) = lab.two_hosts(4);
-        // `Keep` and `Stop` say what a runner does when its host loses contact. `true` makes it a running one.
-        let (kept, epoch) = lab.placed(a, Keep, true);
-        let (stopped, _) = lab.placed(a, Stop, true);
-        assert_eq!(declare(&mut lab).unwrap_err().code, Code::HostReachable);
-        lab.unreachable(a).unwrap();
-        declare(&mut lab).unwrap();
-        assert_eq!(lab.state.runner(kept).unwrap().reason, "declared_dead");
-        lab.assign(stopped, b).unwrap();
-        let alive = vec![lab.observed(kept, epoch, 2, RunnerState::Running)];
-        let connect = Command::HostConnect(lab.connect_command(a, "boot-a", 2, None, alive));
+        // When its host loses contact, a `Keep` runner keeps running, and a `Stop` runner stops and can be started elsewhere. The
+        // argument `true` makes the host report the runner as running.
+        let (keep_runner, epoch) = lab.place_runner(a, Keep, true);
+        let (stop_runner, _) = lab.place_runner(a, Stop, true);
+        assert_eq!(declare_host_a_dead(&mut lab).unwrap_err().code, Code::HostReachable);
+        lab.mark_unreachable(a).unwrap();
+        declare_host_a_dead(&mut lab).unwrap();
+        assert_eq!(lab.state.runner(keep_runner).unwrap().reason, "declared_dead");
+        lab.assign(stop_runner, b).unwrap();
+        let (revision, connection_number) = (2, 2);
+        let reports = vec![lab.build_observation(keep_runner, epoch, revision, RunnerState::Running)];
+        let connect =
+            Command::HostConnect(lab.connect_command(a, "boot-a", connection_number, None, reports));
         assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::CoveredAlive);
-        lab.connect(a, "boot-a", 3, vec![]);
+        // The host is accepted once it reports no runners.
+        lab.connect(a, "boot-a", connection_number + 1, vec![]);
         assert_eq!(lab.events_of(EventKind::HostDeclaredDead), 1);
     }
 
@@ -103,19 +115,24 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
-        lab.placed(a, Stop, true);
+        lab.place_runner(a, Stop, true);
         let seen = Some(Epoch { incarnation: 1, index: lab.index });
         let declaration = Command::DeclareHostDead(DeclareHostDead { host: "a".into(), seen });
+        // Before the declaration is applied, the host reboots, gets a new runner, and becomes unreachable.
         lab.connect(a, "boot-a2", 2, vec![]);
-        let (later, epoch) = lab.placed(a, Stop, true);
-        lab.unreachable(a).unwrap();
-        assert_eq!(lab.user(declaration).unwrap_err().code, Code::HostReachable);
-        assert_eq!(lab.state.runner(later).unwrap().epoch, Some(epoch));
-        let declaration = |index| {
-            let (runner, seen) = (later.to_string(), Some(Epoch { incarnation: 1, index }));
+        let (later_runner, epoch) = lab.place_runner(a, Stop, true);
+        lab.mark_unreachable(a).unwrap();
+        // The code `HostReachable` is also used when a declaration is outdated.
+        assert_eq!(lab.apply_as_admin(declaration).unwrap_err().code, Code::HostReachable);
+        assert_eq!(lab.state.runner(later_runner).unwrap().epoch, Some(epoch));
+        let declare_runner_dead = |index| {
+            let (runner, seen) = (later_runner.to_string(), Some(Epoch { incarnation: 1, index }));
             Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen })
         };
-        assert_eq!(lab.user(declaration(epoch.index - 1)).unwrap_err().code, Code::HostReachable);
-        lab.user(declaration(epoch.index)).unwrap();
+        assert_eq!(
+            lab.apply_as_admin(declare_runner_dead(epoch.index - 1)).unwrap_err().code,
+            Code::HostReachable
+        );
+        lab.apply_as_admin(declare_runner_dead(epoch.index)).unwrap();
     }
 }

@@ -1,28 +1,32 @@
-//! The replicated command `DeclareRunnerDead`, behind `stratavore runners declare-dead`: an operator declares that no process of a runner
-//! is left (rule P15 in docs/protocol.md).
+//! The replicated command `DeclareRunnerDead`, behind `stratavore runners declare-dead`: an operator declares that no process
+//! of a runner is left (rule P15 in docs/protocol.md).
 //!
-//! An epoch is one start of a runner. A runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is
-//! proven that none of its processes is left.
+//! A *runner* is a command that the cluster runs. It is *placed* when it is assigned to a host, and each placement begins a new
+//! *epoch*. A runner is *lost* while the cluster cannot tell whether it is running. An ended runner is *settled* once the
+//! cluster knows that none of its processes is left.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::id::Epoch;
-use crate::lifecycle::{DECLARED_DEAD, close_epoch};
+use crate::lifecycle::{DECLARED_DEAD, end_epoch_without_report};
 use crate::query::resolve_runner;
 use crate::reply::{Code, Rejected};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
-/// Ends and settles the runner's epoch. The event names the operator.
+/// Ends the runner's current epoch and settles it. The command emits an event that records which operator made the declaration.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DeclareRunnerDead {
-    /// Id, unique id prefix or name.
+    /// The runner's id, a unique prefix of the id, or the runner's name.
     pub runner: String,
-    /// The log position of the state that the operator saw; a later placement makes the command fail. `None` skips this check. The field
-    /// is left out of the request's hash, so that a repetition counts as a retry even if the operator has seen newer state (rule P25).
+    /// The Raft log position of the cluster state that the operator saw. The command fails if the runner was placed after that
+    /// position. `None` skips this check. The type is `Epoch` because an epoch is also a log position: that of its placement.
+    ///
+    /// A request with the same id and hash as an earlier one counts as a retry (rule P25). This field is left out of the hash,
+    /// so that a retry is recognized even if the operator has seen newer state in between.
     #[serde(skip)]
     pub seen: Option<Epoch>,
 }
@@ -32,7 +36,7 @@ impl CommandHandler for DeclareRunnerDead {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -44,45 +48,51 @@ impl CommandHandler for DeclareRunnerDead {
         let id = runner.id;
         check_lost_or_unsettled(&runner)?;
         check_not_placed_since(self.seen, [&runner])?;
-        tx.runner_event(EventKind::RunnerDeclaredDead, &runner, "");
-        close_epoch(tx, runner, DECLARED_DEAD);
+        tx.emit_runner_event(EventKind::RunnerDeclaredDead, &runner, "");
+        end_epoch_without_report(tx, runner, DECLARED_DEAD);
+        // The reply lists the runners that the command has stopped.
         Ok(Success::stopping(vec![id]))
     }
 }
 
 /// Refuses unless the runner is lost, or has ended without being settled.
 fn check_lost_or_unsettled(runner: &RunnerRecord) -> Result<(), Rejected> {
-    let refuse = |code, what: &str, next: String| {
-        let message = format!("runner {} ({}) {what}", runner.name, runner.id);
-        Err(Rejected::new(code, message, next).field("runner"))
+    let refuse = |code, problem: &str, next_step: String| {
+        let message = format!("runner {} ({}) {problem}", runner.name, runner.id);
+        Err(Rejected::new(code, message, next_step).with_field("runner"))
     };
     match (runner.state.is_placed(), runner.lost, runner.settled) {
+        // Placed and lost, or ended and not settled.
         (true, Some(_), _) | (false, _, false) => Ok(()),
         (true, None, _) => {
-            let next = format!("end it with `stratavore kill {}`", runner.id);
-            refuse(Code::HostReachable, "is still reported by its host", next)
+            let next_step = format!("end it with `stratavore kill {}`", runner.id);
+            refuse(Code::HostReachable, "is still reported by its host", next_step)
         }
         (false, _, true) => {
-            let next = format!("see its state with `stratavore describe {}`", runner.id);
-            refuse(Code::RunnerEnded, "is not on any host", next)
+            let next_step = format!("see its state with `stratavore describe {}`", runner.id);
+            refuse(Code::RunnerEnded, "is not on any host", next_step)
         }
     }
 }
 
-/// Refuses if a runner was placed after the operator looked. A declaration can arrive late, for example when it is retried across an
-/// election (rule P2). An epoch is the log position of its placement, so it can be compared with `seen`.
+/// Refuses if any of `runners` was placed after the operator looked at the state. This can happen because a declaration can
+/// arrive late, for example when it is retried across a leader election (rule P2). `seen` is described at
+/// [`DeclareRunnerDead::seen`].
 pub(super) fn check_not_placed_since<'a>(
     seen: Option<Epoch>,
     runners: impl IntoIterator<Item = &'a RunnerRecord>,
 ) -> Result<(), Rejected> {
     let Some(seen) = seen else { return Ok(()) };
-    let Some(newer) = runners.into_iter().find(|runner| runner.epoch > Some(seen)) else { return Ok(()) };
-    let message = format!("runner {} ({}) was started again in the meantime", newer.name, newer.id);
-    let next = format!(
+    let Some(placed_again) = runners.into_iter().find(|runner| runner.epoch > Some(seen)) else {
+        return Ok(());
+    };
+    let message =
+        format!("runner {} ({}) was started again in the meantime", placed_again.name, placed_again.id);
+    let next_step = format!(
         "look again with `stratavore describe {}`, and repeat if none of its processes runs",
-        newer.id
+        placed_again.id
     );
-    Err(Rejected::new(Code::HostReachable, message, next))
+    Err(Rejected::new(Code::HostReachable, message, next_step))
 }
 
 #[cfg(test)]
@@ -92,28 +102,32 @@ mod tests {
     use crate::lab::{Lab, admin};
     use crate::{Command, RunnerId, RunnerState};
 
-    fn declare(lab: &mut Lab, runner: RunnerId) -> Result<crate::Reply, Rejected> {
-        lab.user(Command::DeclareRunnerDead(DeclareRunnerDead { runner: runner.to_string(), seen: None }))
+    fn declare_dead(lab: &mut Lab, runner: RunnerId) -> Result<crate::Reply, Rejected> {
+        lab.apply_as_admin(Command::DeclareRunnerDead(DeclareRunnerDead {
+            runner: runner.to_string(),
+            seen: None,
+        }))
     }
 
     #[test]
     fn p15_only_a_lost_runner_can_be_declared_dead() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let (a, _) = lab.two_hosts(4);
-        // `Keep` and `Stop` say what a runner does when its host loses contact. `true` makes it a running one.
-        let (kept, epoch) = lab.placed(a, Keep, true);
-        let (stopped, _) = lab.placed(a, Stop, true);
-        assert_eq!(declare(&mut lab, kept).unwrap_err().code, Code::HostReachable);
-        lab.unreachable(a).unwrap();
-        declare(&mut lab, kept).unwrap();
-        let record = lab.state.runner(kept).unwrap();
+        let (host, _) = lab.two_hosts(4);
+        // When its host loses contact with the cluster, a `Keep` runner runs on and is never replaced. A `Stop` runner stops and
+        // is queued to start again. The argument `true` makes the host report the new runner as running.
+        let (keep_runner, epoch) = lab.place_runner(host, Keep, true);
+        let (stop_runner, _) = lab.place_runner(host, Stop, true);
+        assert_eq!(declare_dead(&mut lab, keep_runner).unwrap_err().code, Code::HostReachable);
+        lab.mark_unreachable(host).unwrap();
+        declare_dead(&mut lab, keep_runner).unwrap();
+        let record = lab.state.runner(keep_runner).unwrap();
         let outcome = (record.state, record.reason.as_str(), record.settled);
         assert_eq!(outcome, (RunnerState::Failed, "declared_dead", true));
-        declare(&mut lab, stopped).unwrap();
-        assert_eq!(lab.state.runner(stopped).unwrap().state, RunnerState::Pending);
-        assert_eq!(declare(&mut lab, kept).unwrap_err().code, Code::RunnerEnded);
-        assert_eq!(declare(&mut lab, stopped).unwrap_err().code, Code::RunnerEnded);
+        declare_dead(&mut lab, stop_runner).unwrap();
+        assert_eq!(lab.state.runner(stop_runner).unwrap().state, RunnerState::Pending);
+        assert_eq!(declare_dead(&mut lab, keep_runner).unwrap_err().code, Code::RunnerEnded);
+        assert_eq!(declare_dead(&mut lab, stop_runner).unwrap_err().code, Code::RunnerEnded);
         let mut declarations =
             lab.changes.events().iter().filter(|event| event.kind == EventKind::RunnerDeclaredDead);
         let first = declarations.next().unwrap();
@@ -124,27 +138,28 @@ mod tests {
     fn p15_a_declaration_settles_a_runner_that_was_killed_while_lost() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let (a, _) = lab.two_hosts(4);
-        let (kept, _) = lab.placed(a, Keep, true);
-        lab.unreachable(a).unwrap();
+        let (host, _) = lab.two_hosts(4);
+        let (keep_runner, _) = lab.place_runner(host, Keep, true);
+        lab.mark_unreachable(host).unwrap();
         let force = true;
-        lab.kill(&[kept], force).unwrap();
-        assert_eq!(lab.restart(kept).unwrap_err().code, Code::RunnerUnsettled);
-        declare(&mut lab, kept).unwrap();
-        lab.restart(kept).unwrap();
+        lab.kill(&[keep_runner], force).unwrap();
+        assert_eq!(lab.restart(keep_runner).unwrap_err().code, Code::RunnerUnsettled);
+        declare_dead(&mut lab, keep_runner).unwrap();
+        lab.restart(keep_runner).unwrap();
     }
 
     #[test]
     fn p25_a_retry_gets_the_first_answer() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let (a, _) = lab.two_hosts(4);
-        let (kept, _) = lab.placed(a, Keep, true);
-        lab.unreachable(a).unwrap();
-        let request_id = lab.v7(0);
-        let command = Command::DeclareRunnerDead(DeclareRunnerDead { runner: kept.to_string(), seen: None });
-        let first = lab.apply(admin(), Some(request_id), command.clone()).reply;
-        assert_eq!(lab.apply(admin(), Some(request_id), command).reply, first);
-        assert_eq!(first, crate::Reply::Stopping { runners: vec![kept] });
+        let (host, _) = lab.two_hosts(4);
+        let (keep_runner, _) = lab.place_runner(host, Keep, true);
+        lab.mark_unreachable(host).unwrap();
+        let request_id = lab.request_id_with_age(0);
+        let command =
+            Command::DeclareRunnerDead(DeclareRunnerDead { runner: keep_runner.to_string(), seen: None });
+        let first_reply = lab.apply(admin(), Some(request_id), command.clone()).reply;
+        assert_eq!(lab.apply(admin(), Some(request_id), command).reply, first_reply);
+        assert_eq!(first_reply, crate::Reply::Stopping { runners: vec![keep_runner] });
     }
 }

@@ -1,17 +1,19 @@
-//! The replicated command `DeleteSession`, behind `stratavore sessions delete` and the retention setting `sessions.keep` (rule S3 in
-//! docs/protocol.md). The store is where the nodes keep the conversations and files of sessions.
+//! The Raft command `DeleteSession` (rule S3 in docs/protocol.md). A session is one conversation with a coding agent. The command
+//! is proposed when a user runs `stratavore sessions delete`, and when a session has been kept for as long as the setting
+//! `sessions.keep` allows.
 
 use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::{SessionRecord, Summary, known_session};
+use crate::session::{SessionRecord, Summary, require_session};
 use crate::tx::Tx;
 
-/// Marks a session that has no runner as deleted. The leader then deletes its data from the store.
+/// Marks a session as deleted. The Raft leader later deletes the session's conversation and files from the session store, which
+/// is separate from the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DeleteSession {
     pub session: Uuid,
@@ -22,8 +24,9 @@ impl CommandHandler for DeleteSession {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
+    /// Lets the cluster check that a retry with the same request id has the same content.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -31,22 +34,28 @@ impl CommandHandler for DeleteSession {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let session = known_session(tx.state(), self.session)?.clone();
-        // The owner is the runner that runs the session.
+        let session = require_session(tx.state(), self.session)?.clone();
+        // A session cannot be deleted while it has an owner: a runner (the command that runs its coding agent) that has not
+        // ended, or whose processes might still be alive.
         session.check_no_owner(tx.state())?;
-        // A fork is a session that begins as a copy of another, its origin. The store keeps a session's data under its id, the scope.
-        let scope = session.id.to_string();
+        // A fork is a session that begins as a copy of another session, its origin. The origin's data must stay until the fork
+        // has started and copied it. `origin.scope` is the origin's session id, as text.
+        let session_id = session.id.to_string();
         let needs_this_session =
-            |fork: &&SessionRecord| fork.awaited_origin().is_some_and(|origin| origin.scope == scope);
+            |fork: &&SessionRecord| fork.uncopied_origin().is_some_and(|origin| origin.scope == session_id);
         if let Some(fork) = tx.state().sessions().find(needs_this_session) {
-            let message = format!("its fork {} has not started yet, and needs it", fork.name);
+            let message = format!(
+                "the session's fork {} has not started yet, and still needs the session's data",
+                fork.name
+            );
             return Err(Rejected::new(
                 Code::SessionOwned,
                 message,
-                "let the fork start, or delete that first",
+                "let the fork start, or delete the fork first",
             ));
         }
-        tx.session_event(EventKind::SessionDeleted, &session);
+        tx.emit_session_event(EventKind::SessionDeleted, &session);
+        // The summary is the host's last report about the conversation, such as its title, so it is erased at once.
         tx.put(SessionRecord { deleted: true, summary: Summary::default(), ..session }.into());
         Ok(Success::done(Reply::Done))
     }

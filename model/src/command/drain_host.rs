@@ -1,10 +1,13 @@
-//! The replicated command `DrainHost`, behind `stratavore hosts drain`. It cordons a host, which closes it to new runners, and moves
-//! runners away. A `stop` runner, one launched with `--on-disconnect stop`, may be restarted elsewhere. A `keep` runner must not be.
+//! The replicated command `DrainHost`, which implements `stratavore hosts drain`. It cordons a host, which closes the host to
+//! new runners (the programs that the cluster runs), and moves existing runners away.
+//!
+//! A runner's `--on-disconnect` policy decides whether it moves. The policy `stop` allows the cluster to restart the runner on
+//! another host. The policy `keep` forbids that.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::lifecycle::{AfterStop, ask_to_stop};
@@ -12,11 +15,11 @@ use crate::query::resolve_host;
 use crate::runner::{OnDisconnect, RunnerRecord, Want};
 use crate::tx::Tx;
 
-/// `stop` runners are stopped gracefully and restarted elsewhere; `keep` runners stay until they exit. Uncordoning cancels the drain,
-/// but moves already requested still happen.
+/// Runners with the policy `stop` are stopped gracefully and restarted elsewhere. Runners with the policy `keep` stay until
+/// they exit. Uncordoning cancels the drain, but moves that were already requested still happen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DrainHost {
-    /// Name or id.
+    /// The host's name or id.
     pub host: String,
 }
 
@@ -25,7 +28,7 @@ impl CommandHandler for DrainHost {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -36,24 +39,26 @@ impl CommandHandler for DrainHost {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         if !host.draining {
-            tx.host_event(EventKind::HostDraining, &host, "");
+            tx.emit_host_event(EventKind::HostDraining, &host, "");
             tx.put_host(HostRecord { cordoned: true, draining: true, ..host });
         }
-        let movable = tx.state().runners_on(id).filter(|runner| may_move(runner));
+        let movable = tx.state().runners_on(id).filter(|runner| should_move(runner));
         let movable: Vec<_> = movable.cloned().collect();
         let force = false;
         for runner in movable {
             ask_to_stop(tx, runner, force, AfterStop::Move);
         }
-        Ok(Success::host(id))
+        Ok(Success::with_host_id(id))
     }
 }
 
-/// Whether a drain moves this runner. A pinned runner, whose launch named its host, stays.
+/// Whether a drain moves this runner. A runner is not moved if it has ended or was already asked to stop. A pinned runner, whose
+/// launch named its host, also stays.
 ///
-/// This uses the policy that the launch requested, and not the one in effect. A host that cannot guarantee to kill its runners runs them
-/// all as `keep`, but an orderly stop does not need that guarantee.
-fn may_move(runner: &RunnerRecord) -> bool {
+/// This checks the policy that the launch requested, and not the policy in effect. The two differ on a host that cannot
+/// guarantee to kill its runners after losing contact with the leader: there, every runner gets the policy `keep`. A drain does
+/// not need that guarantee, because it waits until the host reports that the runner has stopped.
+fn should_move(runner: &RunnerRecord) -> bool {
     runner.state.is_placed()
         && runner.want == Want::Run
         && runner.pinned.is_none()
@@ -68,28 +73,35 @@ mod tests {
     use crate::{Command, RunnerState};
 
     fn drain(lab: &mut Lab) {
-        lab.user(Command::DrainHost(DrainHost { host: "a".into() })).unwrap();
+        lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into() })).unwrap();
     }
 
     #[test]
-    fn stop_runners_move_and_keep_runners_stay() {
+    fn a_drain_moves_runners_with_policy_stop_but_not_with_policy_keep() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, b) = lab.two_hosts(4);
-        let (kept, _) = lab.placed(a, Keep, true);
-        let (moved, epoch) = lab.placed(a, Stop, true);
-        let (killed, _) = lab.placed(a, Stop, true);
-        lab.kill(&[killed], false).unwrap();
+        let running = true;
+        let (kept, _) = lab.place_runner(a, Keep, running);
+        let (moved, epoch) = lab.place_runner(a, Stop, running);
+        let (killed, _) = lab.place_runner(a, Stop, running);
+        let force = false;
+        lab.kill(&[killed], force).unwrap();
         drain(&mut lab);
+        // A second drain changes nothing.
         drain(&mut lab);
-        let requested = |lab: &Lab, id| {
+        let desired_state = |lab: &Lab, id| {
             let runner = lab.state.runner(id).unwrap();
             (runner.want, runner.restart_wanted)
         };
-        assert_eq!(requested(&lab, kept), (Want::Run, false));
-        assert_eq!(requested(&lab, moved), (Want::Stop { force: false }, true));
-        assert_eq!(requested(&lab, killed), (Want::Stop { force: false }, false), "it was not to run on");
-        lab.report(a, vec![lab.observed(moved, epoch, 2, RunnerState::Terminated)]).unwrap();
+        assert_eq!(desired_state(&lab, kept), (Want::Run, false));
+        assert_eq!(desired_state(&lab, moved), (Want::Stop { force: false }, true));
+        assert_eq!(
+            desired_state(&lab, killed),
+            (Want::Stop { force: false }, false),
+            "a killed runner is not restarted"
+        );
+        lab.report(a, vec![lab.build_observation(moved, epoch, 2, RunnerState::Terminated)]).unwrap();
         assert_eq!(lab.assign(moved, a).unwrap_err(), "cordoned");
         lab.assign(moved, b).unwrap();
         assert_eq!(lab.events_of(EventKind::HostDraining), 1);
@@ -104,7 +116,7 @@ mod tests {
         launch.spec.on_disconnect = Stop;
         launch.spec.host = "a".into();
         let pinned = launch.ids[0];
-        lab.user(Command::Launch(launch)).unwrap();
+        lab.apply_as_admin(Command::Launch(launch)).unwrap();
         lab.assign(pinned, a).unwrap();
         drain(&mut lab);
         assert_eq!(lab.state.runner(pinned).unwrap().want, Want::Run);

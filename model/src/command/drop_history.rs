@@ -1,13 +1,13 @@
-//! The replicated command `DropHistory`, behind `stratavore history drop`. The *backlog* consists of the events that have not been exported
-//! to Postgres or RabbitMQ yet. This command is the only way to lose them (rule P26 in docs/protocol.md). The event log is counted and
-//! trimmed in segments, which are runs of consecutive events.
+//! The replicated command `DropHistory`, which implements `stratavore history drop`. The *backlog* consists of the events that
+//! have not been exported to Postgres or RabbitMQ yet. Only this command can discard such events (rule P26 in docs/protocol.md).
+//! The event log is measured and trimmed in *segments*, which are groups of consecutive events.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
-use crate::history::HistoryRecord;
+use crate::history::ExportRecord;
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::tx::Tx;
@@ -15,8 +15,8 @@ use crate::tx::Tx;
 /// Discards the oldest events that have not reached Postgres or RabbitMQ, until the backlog is below half of its size limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DropHistory {
-    /// If true, exporting ends for good because the cluster has neither Postgres nor RabbitMQ any more. Nothing is discarded now; the log
-    /// is trimmed automatically again.
+    /// If true, the command turns exporting off instead, because the cluster no longer has Postgres or RabbitMQ. Nothing is
+    /// discarded now. From then on, old events are trimmed automatically without waiting for an export.
     pub end: bool,
 }
 
@@ -25,7 +25,7 @@ impl CommandHandler for DropHistory {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -33,19 +33,25 @@ impl CommandHandler for DropHistory {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // This row exists only while events are exported. Its `upto` is the last event that may be trimmed without loss.
-        let Some(history) = tx.state().history().cloned() else { return Ok(Success::done(Reply::Done)) };
-        if self.end {
-            tx.event(
+        // The `ExportRecord` exists only while exporting is on. Its `upto` is the last exported event.
+        let Some(history) = tx.state().export_progress().cloned() else {
+            return Ok(Success::done(Reply::Done));
+        };
+        let turns_exporting_off = self.end;
+        if turns_exporting_off {
+            // The event's text says that events are no longer exported, so the oldest ones are now trimmed automatically.
+            tx.emit_event(
                 EventKind::HistoryDropped,
                 "events are wanted nowhere else any more: the log forgets the oldest",
             );
             tx.remove(RowKey::History);
             return Ok(Success::done(Reply::Done));
         }
-        // These describe the discarded segments that had unexported events.
+        // `count`, `first` and `last` describe the events that are lost. They cover whole segments, so `count` is an upper bound:
+        // part of a segment might have been exported.
         let (mut count, mut first, mut last) = (0, None, history.upto);
-        while tx.state().backlog().is_alarming() {
+        while tx.state().backlog().is_half_full() {
+            // Every segment counts as full except the newest, which still receives events.
             let Some(oldest) = tx.state().oldest_full_segment() else { break };
             tx.trim_segment(oldest);
             if oldest.last > history.upto {
@@ -56,8 +62,8 @@ impl CommandHandler for DropHistory {
         }
         if let Some(first) = first {
             let reason = format!("{count} events at most were given up, from {first} to {last}");
-            tx.event(EventKind::HistoryDropped, &reason);
-            tx.put(HistoryRecord { upto: last, dropped: Some(last), ..history }.into());
+            tx.emit_event(EventKind::HistoryDropped, &reason);
+            tx.put(ExportRecord { upto: last, dropped: Some(last), ..history }.into());
         }
         Ok(Success::done(Reply::Done))
     }
@@ -72,28 +78,39 @@ mod tests {
 
     #[test]
     fn p26_only_the_oldest_unexported_events_are_dropped() {
+        // A `Lab` applies commands to a cluster state in memory.
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
-        let drop = || Command::DropHistory(DropHistory { end: false });
-        lab.user(drop()).unwrap();
-        let note = NoteHistory { upto: EventId::default(), at: lab.now, bytes_max: 1_000_000, relay: None };
-        lab.system(Command::NoteHistory(note)).unwrap();
-        lab.user(drop()).unwrap();
-        assert_eq!(lab.events_of(EventKind::HistoryDropped), 0, "there was room");
-        // Checking the state after each of these many commands would take too long.
-        lab.checked = false;
+        let drop_history = || Command::DropHistory(DropHistory { end: false });
+        lab.apply_as_admin(drop_history()).unwrap();
+        // `NoteHistory` reports the export's progress. The first such report turns exporting on.
+        let progress =
+            NoteHistory { upto: EventId::default(), at: lab.now, bytes_max: 1_000_000, relay: None };
+        lab.apply_as_system(Command::NoteHistory(progress)).unwrap();
+        lab.apply_as_admin(drop_history()).unwrap();
+        assert_eq!(
+            lab.events_of(EventKind::HistoryDropped),
+            0,
+            "nothing must be dropped while the backlog is small"
+        );
+        // Fill the backlog: each `set_quota` emits an event. Checking the state's invariants after each of these many commands
+        // would take too long.
+        lab.checks_invariants = false;
         while !lab.state.backlog().is_full() {
             lab.set_quota("web", 9).unwrap();
         }
-        lab.checked = true;
+        lab.checks_invariants = true;
         let newest = lab.state.segments().next_back().unwrap().last;
-        lab.user(drop()).unwrap();
-        let dropped = lab.state.history().unwrap().dropped.unwrap();
-        assert!(!lab.state.backlog().is_alarming() && dropped < newest, "{dropped} of {newest}");
+        lab.apply_as_admin(drop_history()).unwrap();
+        let dropped = lab.state.export_progress().unwrap().dropped.unwrap();
+        assert!(
+            !lab.state.backlog().is_half_full() && dropped < newest,
+            "dropped up to {dropped}; the newest event is {newest}"
+        );
         assert!(lab.state.segments().next().unwrap().first > dropped);
         assert_eq!(lab.events_of(EventKind::HistoryDropped), 1);
         lab.set_quota("web", 8).unwrap();
-        lab.user(Command::DropHistory(DropHistory { end: true })).unwrap();
-        assert!(lab.state.history().is_none());
+        lab.apply_as_admin(Command::DropHistory(DropHistory { end: true })).unwrap();
+        assert!(lab.state.export_progress().is_none());
     }
 }

@@ -1,5 +1,7 @@
-//! The replicated command `DropSessions` removes the rows of deleted and long unused sessions, to keep the state small (rule P26 in
-//! docs/protocol.md). It does not touch the store, where the nodes keep the sessions' conversations and files (rule S3).
+//! The replicated command `DropSessions` removes the rows (records) of deleted and long-unused sessions from the replicated
+//! state, to keep that state small (rule P26 in docs/protocol.md). A *session* is one conversation of a coding agent, such as
+//! Claude Code. The command does not change the *session store*, the separate storage in which the nodes keep the sessions'
+//! conversations and files (rule S3).
 
 use uuid::Uuid;
 
@@ -14,41 +16,52 @@ use crate::tx::Tx;
 /// How long a session must have been unused before its row is removed.
 const UNUSED_MS: u64 = 30 * DAY_MS;
 
-/// The leader proposes this command. Each listed session is checked again, and skipped if it does not qualify.
+/// The Raft leader proposes this command. When it is applied, each listed session is checked again, because the session might
+/// have changed in the meantime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropSessions {
-    /// Sessions whose deletion the store has accepted.
+    /// Deleted sessions whose deletion the session store has also recorded.
     pub deleted: Vec<Uuid>,
-    /// Sessions that have been unused for long; see [`Self::is_long_unused`].
+    /// Sessions that have *rested*, which means that they have long been unused; see [`Self::is_long_unused`].
     pub rested: Vec<Uuid>,
 }
 
 impl DropSessions {
-    /// Whether the session has had no runner for thirty days, and its row can be rebuilt from the store. That is not possible while
-    /// the session still has to be copied from its origin, which is another session or an upload.
+    /// Whether the session has not run for thirty days, and its row can be rebuilt from the session store. The row cannot be
+    /// rebuilt while the session still has to be copied from its *origin*: the other session or the upload from which it was
+    /// created.
     #[must_use]
     pub fn is_long_unused(session: &SessionRecord, state: &State) -> bool {
+        // `age` is not a duration. It is the current time on a second cluster clock, which decides what is old enough to delete.
+        // That clock cannot jump far ahead, so a wrong system clock does not make all sessions look old.
+        let now = state.clock().age;
         !session.deleted
-            // `age` is a point in time: the cluster's clock for deleting old data.
-            && session.active_at < state.clock().age.minus(UNUSED_MS)
-            && session.owner(state).is_none()
-            && session.awaited_origin().is_none()
+            && session.active_at < now.minus(UNUSED_MS)
+            // A runner is the command that runs the session's coding agent on a host.
+            && session.owning_runner(state).is_none()
+            && session.uncopied_origin().is_none()
     }
 }
 
 impl CommandHandler for DropSessions {
     const NAME: &'static str = "drop_sessions";
+    // Only the cluster itself can send this command; users cannot.
     const ALLOWED_SENDERS: Senders = Senders::System;
+    // The cluster refuses this command until the cluster-wide version has been raised to 6, which requires all nodes to be
+    // upgraded.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
-        let row = |id: &Uuid| state.session(*id);
-        let deleted = self.deleted.iter().filter_map(row).filter(|session| session.deleted);
-        let unused =
-            self.rested.iter().filter_map(row).filter(|session| Self::is_long_unused(session, state));
-        let gone: Vec<Uuid> = deleted.chain(unused).map(|session| session.id).collect();
-        gone.into_iter().for_each(|id| tx.remove(RowKey::Session(id)));
+        let find_session = |id: &Uuid| state.session(*id);
+        let deleted = self.deleted.iter().filter_map(find_session).filter(|session| session.deleted);
+        let long_unused = self
+            .rested
+            .iter()
+            .filter_map(find_session)
+            .filter(|session| Self::is_long_unused(session, state));
+        let to_remove: Vec<Uuid> = deleted.chain(long_unused).map(|session| session.id).collect();
+        to_remove.into_iter().for_each(|id| tx.remove(RowKey::Session(id)));
         Ok(Success::done(Reply::Done))
     }
 }

@@ -1,5 +1,6 @@
-//! The replicated command `Finalize`, behind `stratavore cluster finalize`. After all nodes are upgraded, it raises the cluster version,
-//! which switches on the new release's commands and behaviour (rule P22 in docs/protocol.md).
+//! The replicated command `Finalize`, which implements `stratavore cluster finalize`. An operator runs it after upgrading all
+//! nodes. It raises the cluster version, a replicated number that says which commands and behaviour are in force (rule P22 in
+//! docs/protocol.md). The first release of Stratavore has cluster version 5 (`FIRST_RELEASE`), and the next has version 6.
 
 use std::sync::Arc;
 
@@ -8,14 +9,14 @@ use serde::Serialize;
 use super::change_ca::mark_ca_exposed;
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::end::version_5;
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Raises the cluster version, after which no older program may open this state again.
+/// Raises the cluster version. Afterwards, a release that does not support `version` refuses to open the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finalize {
     pub version: u32,
@@ -26,7 +27,7 @@ impl CommandHandler for Finalize {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -37,25 +38,26 @@ impl CommandHandler for Finalize {
         let Some(cluster) = tx.state().cluster().cloned() else {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };
-        let (present, wanted) = (cluster.version, self.version);
-        if wanted < present {
-            let message = format!("the cluster is at version {present} already, and {wanted} is older");
+        let (current, wanted) = (cluster.version, self.version);
+        if wanted < current {
+            let message = format!("the cluster is at version {current} already, and {wanted} is older");
             return Err(Rejected::bad_argument(
                 "version",
                 message,
                 "a finalized version cannot be rolled back",
             ));
         }
-        self.check_members(tx)?;
-        if present < VERSION_6 && wanted >= VERSION_6 {
+        self.check_all_nodes_support_version(tx)?;
+        if current < VERSION_6 && wanted >= VERSION_6 {
             version_5::migrate_to_version_6(tx);
         }
-        if wanted > present {
-            tx.event(EventKind::ClusterFinalized, &format!("version {present} -> {wanted}"));
+        if wanted > current {
+            tx.emit_event(EventKind::ClusterFinalized, &format!("version {current} -> {wanted}"));
             tx.put(Row::Cluster(Arc::new(ClusterRecord { version: wanted, ..cluster })));
         }
-        if present < VERSION_6 && tx.state().nodes().any(|node| node.removed) {
-            // A removed node knows the CA's private key, and older cluster versions did not replace the CA after a removal.
+        if current < VERSION_6 && tx.state().nodes().any(|node| node.removed) {
+            // A removed node still knows the private key of the cluster's certificate authority (CA). Before version 6, removing
+            // a node did not replace the CA, so it must be replaced now.
             mark_ca_exposed(tx);
         }
         Ok(Success::done(Reply::Done))
@@ -63,24 +65,26 @@ impl CommandHandler for Finalize {
 }
 
 impl Finalize {
-    /// Checks that every node supports the version, including learners, since they apply every entry too. Even this node is judged by its
-    /// replicated row and not by the running program, so that all nodes decide alike.
-    fn check_members(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
-        let lacking = tx.state().nodes().filter(|node| !node.removed && node.max_version < self.version);
-        let lacking: Vec<_> =
-            lacking.map(|node| format!("{} (at most {})", node.id, node.max_version)).collect();
-        if lacking.is_empty() {
+    /// Checks that every node supports the version. Non-voting nodes count too, since they also apply every Raft log entry. A
+    /// node's `max_version` is the newest cluster version that it has reported to support. The node that runs this check uses the
+    /// replicated value even for itself, so that all nodes decide alike.
+    fn check_all_nodes_support_version(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
+        let too_old = tx.state().nodes().filter(|node| !node.removed && node.max_version < self.version);
+        let too_old: Vec<_> =
+            too_old.map(|node| format!("{} (at most {})", node.id, node.max_version)).collect();
+        if too_old.is_empty() {
             return Ok(());
         }
-        let message = format!("version {} is too new for these nodes: {}", self.version, lacking.join(", "));
-        let next = "update and restart them, or remove them with `stratavore cluster remove`";
-        Err(Rejected::new(Code::VersionNotSupported, message, next).field("version"))
+        let message = format!("version {} is too new for these nodes: {}", self.version, too_old.join(", "));
+        let advice = "update and restart them, or remove them with `stratavore cluster remove`";
+        Err(Rejected::new(Code::VersionNotSupported, message, advice).with_field("version"))
     }
 }
 
-/// Refuses a node whose `max_version` is below the cluster's `version`, since it would stop at the next entry. Only replicated numbers are
-/// compared: using this program's own version would make nodes of different releases decide differently.
-pub(super) fn check_new_enough(version: u32, max_version: u32) -> Result<(), Rejected> {
+/// Refuses a node whose `max_version` is below the cluster's `version`, since it could not apply the cluster's Raft log entries.
+/// Only replicated numbers are compared: using this program's own version would make nodes of different releases decide
+/// differently.
+pub(super) fn check_supports_cluster_version(version: u32, max_version: u32) -> Result<(), Rejected> {
     if max_version >= version {
         return Ok(());
     }
@@ -92,21 +96,21 @@ pub(super) fn check_new_enough(version: u32, max_version: u32) -> Result<(), Rej
 mod tests {
     use super::*;
     use crate::command::{FIRST_RELEASE, Joiner, NoteForgotten, SetNodeAddress};
-    use crate::lab::{Lab, founded_at};
+    use crate::lab::{Lab, lab_at_cluster_version};
     use crate::{Command, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role};
 
     fn finalize(lab: &mut Lab, version: u32) -> Result<Reply, Rejected> {
-        lab.user(Command::Finalize(Finalize { version }))
+        lab.apply_as_admin(Command::Finalize(Finalize { version }))
     }
 
     fn report_max_version(lab: &mut Lab, max_version: u32) -> Result<Reply, Rejected> {
         let (addresses, version) = (NodeAddresses::default(), String::new());
-        let set = SetNodeAddress { node: NodeId(1), addresses, version, max_version };
-        lab.as_node(Command::SetNodeAddress(set))
+        let command = SetNodeAddress { node: NodeId(1), addresses, version, max_version };
+        lab.as_node(Command::SetNodeAddress(command))
     }
 
     fn join(lab: &mut Lab, max_version: u32) -> Result<Reply, Rejected> {
-        let token = lab.token(Role::Node);
+        let token = lab.create_token(Role::Node);
         let addresses = NodeAddresses::default();
         let joiner = Joiner::Node { addresses, version: String::new(), max_version };
         let redeem = lab.redeem_command(token, joiner);
@@ -115,12 +119,12 @@ mod tests {
 
     #[test]
     fn p22_finalize_needs_every_node_and_cannot_be_undone() {
-        let mut lab = founded_at(FIRST_RELEASE);
+        let mut lab = lab_at_cluster_version(FIRST_RELEASE);
         join(&mut lab, FIRST_RELEASE).unwrap();
         let refused = finalize(&mut lab, VERSION_6).unwrap_err();
         assert_eq!(refused.code, Code::VersionNotSupported);
         assert!(refused.message.contains("2 (at most 5)"), "{}", refused.message);
-        lab.user(Command::RemoveNode(crate::command::RemoveNode { node: NodeId(2) })).unwrap();
+        lab.apply_as_admin(Command::RemoveNode(crate::command::RemoveNode { node: NodeId(2) })).unwrap();
         finalize(&mut lab, VERSION_6).unwrap();
         finalize(&mut lab, VERSION_6).unwrap();
         assert_eq!(lab.events_of(EventKind::ClusterFinalized), 1);
@@ -130,8 +134,8 @@ mod tests {
     }
 
     #[test]
-    fn p22_a_program_that_is_too_old_neither_joins_nor_comes_back() {
-        let mut lab = founded_at(FIRST_RELEASE);
+    fn p22_a_node_with_too_old_a_release_can_neither_join_nor_rejoin() {
+        let mut lab = lab_at_cluster_version(FIRST_RELEASE);
         report_max_version(&mut lab, FIRST_RELEASE).unwrap();
         report_max_version(&mut lab, VERSION_6).unwrap();
         finalize(&mut lab, VERSION_6).unwrap();
@@ -141,19 +145,23 @@ mod tests {
     }
 
     #[test]
-    fn p22_newer_commands_wait_until_it_is_finalized() {
-        let mut lab = founded_at(FIRST_RELEASE);
-        let note = Command::NoteForgotten(NoteForgotten { host: lab.fresh_host_id(), spki: [90; 32] });
-        assert_eq!(lab.as_node(note.clone()).unwrap_err().code, Code::NotFinalized);
+    fn p22_newer_commands_are_refused_until_the_version_is_finalized() {
+        let mut lab = lab_at_cluster_version(FIRST_RELEASE);
+        // Any command that was added in version 6 would do; its content does not matter.
+        let version_6_command =
+            Command::NoteForgotten(NoteForgotten { host: lab.fresh_host_id(), spki: [90; 32] });
+        assert_eq!(lab.as_node(version_6_command.clone()).unwrap_err().code, Code::NotFinalized);
         finalize(&mut lab, VERSION_6).unwrap();
-        lab.as_node(note).unwrap();
+        lab.as_node(version_6_command).unwrap();
     }
 
     #[test]
     fn p22_the_first_node_must_support_the_initial_version() {
         let mut lab = Lab::empty();
-        let Command::InitCluster(mut init) = crate::lab::init() else { panic!("not the first command") };
+        let Command::InitCluster(mut init) = crate::lab::init() else {
+            panic!("expected an `InitCluster` command")
+        };
         init.node_max_version = 1;
-        assert_eq!(lab.system(Command::InitCluster(init)).unwrap_err().code, Code::VersionTooOld);
+        assert_eq!(lab.apply_as_system(Command::InitCluster(init)).unwrap_err().code, Code::VersionTooOld);
     }
 }

@@ -1,4 +1,5 @@
-//! The replicated command `FireSchedule` launches the runners of a schedule. The leader proposes it when the schedule is due.
+//! The replicated command `FireSchedule`, which the Raft leader proposes when a schedule is due. A *schedule* launches runners at
+//! set times. A *runner* is a command that the cluster runs on a host.
 
 use crate::command::{BacklogRefusal, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -12,18 +13,20 @@ use crate::schedule::ScheduleRecord;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Launches and advances the schedule in one step, so each occurrence fires once, however many leaders propose it.
+/// Launches the schedule's runners, and advances the schedule to its next occurrence. Both happen in one step, so each occurrence
+/// fires only once, even if several successive leaders propose it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FireSchedule {
     /// The schedule's id.
     pub id: String,
     /// The time of the occurrence that fires.
     pub due_at: Millis,
-    /// The time of the next occurrence, or `None` if this was the last.
+    /// The time of the next occurrence, or `None` if there are no more occurrences.
     pub next_at: Option<Millis>,
     /// The ids for the new runners.
     pub runners: Vec<RunnerId>,
-    /// The project's `.stratavore.yaml` as the leader has just read it. With `None`, the copy stored in the schedule is used.
+    /// The project's settings file, `.stratavore.yaml`, which the leader has just read. If this is `None`, the copy that is
+    /// stored in the schedule is used.
     pub file: Option<Box<ProjectFile>>,
 }
 
@@ -35,30 +38,33 @@ impl CommandHandler for FireSchedule {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(schedule) =
-            tx.state().schedule(&self.id).filter(|row| row.next_at == Some(self.due_at)).cloned()
+            tx.state().schedule(&self.id).filter(|schedule| schedule.next_at == Some(self.due_at)).cloned()
         else {
             return Err(Rejected::new(
                 Code::ScheduleNotFound,
-                "it has fired for that time, or was removed",
+                "the schedule has already fired for that time, or was removed",
                 "",
             ));
         };
+        let launch_result = self.launch_runners(tx, &schedule);
         let mut schedule = ScheduleRecord {
             next_at: self.next_at,
-            // This launches the runners. `skipped` is the reason why nothing was launched, or empty on success.
-            skipped: self.launch(tx, &schedule).err().unwrap_or_default().into(),
+            // The reason why nothing was launched. It is empty if the launch succeeded.
+            skipped: launch_result.err().unwrap_or_default().into(),
             ..schedule
         };
         if schedule.skipped.is_empty() {
             schedule.runners.clone_from(&self.runners);
-            tx.project_event(EventKind::ScheduleFired, &schedule.project, &self.id);
+            tx.emit_project_event(EventKind::ScheduleFired, &schedule.project, &self.id);
         } else {
-            tx.project_event(
+            tx.emit_project_event(
                 EventKind::ScheduleSkipped,
                 &schedule.project,
                 &format!("{}: {}", self.id, schedule.skipped),
             );
         }
+        // Remove the schedule after its last occurrence, unless that occurrence was skipped. The schedule then stays, so that
+        // users can see the reason.
         if schedule.next_at.is_none() && schedule.skipped.is_empty() {
             tx.remove(RowKey::Schedule(schedule.id));
         } else {
@@ -69,17 +75,22 @@ impl CommandHandler for FireSchedule {
 }
 
 impl FireSchedule {
-    /// Launches the runners. A refusal is returned as its code and not its message. The result is stored, and messages may differ
-    /// between the nodes' versions (rule P22 in docs/protocol.md).
-    fn launch(&self, tx: &mut Tx<'_>, schedule: &ScheduleRecord) -> Result<Success, &'static str> {
+    /// Launches the runners on behalf of the schedule's creator, unless a runner from the previous launch has not ended yet.
+    ///
+    /// If the launch is refused, this returns the error code and not the error message. The returned text is stored in the
+    /// replicated state, so it must be the same on every node, and messages can differ between releases (rule P22 in
+    /// docs/protocol.md).
+    fn launch_runners(&self, tx: &mut Tx<'_>, schedule: &ScheduleRecord) -> Result<Success, &'static str> {
         if schedule.runners.iter().filter_map(|id| tx.state().runner(*id)).any(RunnerRecord::is_live) {
             return Err("still_running");
         }
-        let (mut launch, person) = (schedule.launch(self.runners.clone()), &schedule.created_by);
+        let (mut launch, creator) = (schedule.to_launch(self.runners.clone()), &schedule.created_by);
         if let Some(file) = &self.file {
+            // A file without any settings counts as no file.
             launch.spec.file = Some(file.clone()).filter(|file| **file != ProjectFile::default());
         }
-        let allowed = role::check(tx.state(), person, &Command::Launch(launch.clone()));
-        allowed.and_then(|()| launch.apply_for(tx, person)).map_err(|refused| refused.code.as_str())
+        // The creator might have lost the permission to launch since creating the schedule.
+        let role_check = role::check(tx.state(), creator, &Command::Launch(launch.clone()));
+        role_check.and_then(|()| launch.apply_for(tx, creator)).map_err(|refusal| refusal.code.as_str())
     }
 }

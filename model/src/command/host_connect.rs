@@ -1,17 +1,21 @@
-//! The replicated command `HostConnect` admits a host whose agent has connected. It carries the agent's hello: facts about the machine and
-//! the full list of its runners, which this command reconciles with the state.
+//! The replicated command `HostConnect` admits a host whose agent (the Stratavore daemon on the host) has connected. It carries
+//! the agent's *hello*: facts about the machine and the full list of its *runners*, the processes that the cluster runs there.
+//! The command reconciles that list with the replicated state.
 //!
-//! - An *epoch* is one start of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced. Each is
-//!   identified by the log position at which it began. `tx.epoch()` is the position of the entry that is being applied.
-//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere. It *covers* them.
+//! - An *epoch* is one start of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced.
+//!   Each is identified by the Raft log position at which it began. `tx.epoch()` is the position of the entry that is being
+//!   applied.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they can be started elsewhere. Those
+//!   runners are *covered* by the fence.
 //! - A runner is *lost* while the cluster cannot tell whether it runs.
-//! - A *recovery* is a restore from a backup, or a forced recovery of a lost quorum. Both can lose the newest log entries, and both raise
-//!   the cluster's *incarnation*. A host is then *unlisted* until it has sent the list of its runners.
-//! - A host's *lease* is *bounded* if its runners have a deadline at which they stop without contact, and *unbounded* if they have none.
-//!   It is *bounding* until the host confirms that they have one.
+//! - A *recovery* is a restore from a backup, or a forced recovery of a lost quorum. Both can lose the newest log entries, and
+//!   both raise a counter called the *incarnation*. A host is then *unlisted* until it has sent the list of its runners.
+//! - A host's *lease* is the time for which it counts as present after its last contact. The lease is *bounded* if the host's
+//!   runners have a deadline at which they stop without contact, and *unbounded* if they have none. It is *bounding* while the
+//!   cluster waits for the host to confirm that it has set the deadlines.
 //!
-//! Cluster version 6 fixed bugs of the first release. The old behaviour stays until an operator raises a cluster to that version, so that
-//! old and new nodes apply entries identically.
+//! The *cluster version* selects the rules by which entries are applied. Version 6 fixed bugs of version 5. The old behaviour
+//! stays until an operator raises the cluster to version 6, so that old and new nodes apply entries identically.
 
 mod boots;
 mod version_5;
@@ -20,22 +24,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::host_reachable::with_maintenance_extension;
-use super::report::{ObserveResult, check_count, known_host, observe};
+use super::report::{ObserveResult, apply_observation, check_observation_count, require_member_host};
 use crate::command::{CommandHandler, CommandResult, Observation, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::{HostFacts, HostLease, HostRecord, HostState, LeaseBound, Reboot};
 use crate::id::{Epoch, HostId, NodeId, ProjectName};
 use crate::identity::Actor;
-use crate::lease::{placed_hold, placed_policy, reboot_waiting};
+use crate::lease::{hold_at_placement, policy_at_placement, runners_of_earlier_boots};
 use crate::lifecycle::mark_lost;
 use crate::limits::{SLOTS_MAX, TEXT_BYTES_MAX};
 use crate::project::{MAX_RUNNERS_LIMIT, ProjectRecord};
 use crate::reply::{Code, ObservedKey, Rejected, Reply};
 use crate::row::Row;
-use crate::runner::{Lost, Marks, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState, Want};
+use crate::runner::{LostReason, Marks, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState, Want};
 use crate::tx::Tx;
 
-/// The agent's hello. The `gateway` proposes it.
+/// The agent's hello. The node that received it proposes it to Raft.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostConnect {
     pub host: HostId,
@@ -45,9 +49,9 @@ pub struct HostConnect {
     pub agent_version: String,
     /// The node that the agent connected to.
     pub gateway: NodeId,
-    /// The number of this connection. The agent increments it and stores it on its disk.
+    /// The sequence number of this connection. The agent keeps the counter on its disk, and increments it for each connection.
     pub connection: u64,
-    /// The newest log position whose placements the agent has received, if any (rule P14 in docs/protocol.md).
+    /// The agent has received every request to start a runner up to this log position (rule P14 in docs/protocol.md).
     pub seen: Option<Epoch>,
     /// All runners on the host: live ones, and ended ones whose end the cluster has not acknowledged yet.
     pub observations: Vec<Observation>,
@@ -62,65 +66,70 @@ impl CommandHandler for HostConnect {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let is_version_6 = tx.state().is_at(VERSION_6);
-        self.check_length(is_version_6)?;
-        self.check_texts()?;
-        let host = known_host(tx, self.host)?;
+        let is_version_6 = tx.state().is_version_at_least(VERSION_6);
+        self.check_runner_count(is_version_6)?;
+        self.check_facts()?;
+        let host = require_member_host(tx, self.host)?;
         let same_boot = host.boot_id == self.boot_id;
         let rebooted = !same_boot && !host.boot_id.is_empty();
         let previous_boot_is_back = rebooted && host.previous_boot_id == self.boot_id;
-        // A delayed hello from the previous boot does not prove that a second machine exists. If that machine does run, it retries with a
-        // higher number.
+        // Refuse a hello that is older than the newest connection. This includes a hello that carries the id of the host's
+        // previous boot. Such a hello normally comes from a second machine that uses this host's identity, but an old one might
+        // merely have been delayed. If a second machine does exist, it retries with a higher connection number and is detected
+        // below.
         if (same_boot || (is_version_6 && previous_boot_is_back)) && self.connection < host.connection {
-            // The agent parses the number at the end of this message and continues from it, so keep the format.
+            // The agent parses the number at the end of this message and continues counting from there, so keep the format.
             let message = format!("connection {} is not the newest, {}", self.connection, host.connection);
             return Err(Rejected::new(Code::StaleConnection, message, "close it"));
         }
-        // The previous boot id is back, so two machines share this identity. The connected one keeps it until it becomes unresponsive.
+        // The previous boot id is back, so two machines share this host's identity: one is a *clone*. The machine that is already
+        // connected keeps the identity for as long as it responds.
         if previous_boot_is_back && (!is_version_6 || host.state == HostState::Ready) {
             return Ok(Success::done(refuse_clone(tx, host)));
         }
-        self.check_covered(&host)?;
+        self.check_no_covered_runner_is_alive(&host)?;
         let host = if previous_boot_is_back { mark_cloned(tx, host) } else { host };
         let becomes_ready = host.state != HostState::Ready || rebooted;
         let old_record = host.clone();
-        let host =
-            HostRecord { unlisted: host.unlisted || (is_version_6 && self.brings_runners(&host)), ..host };
+        let host = HostRecord {
+            unlisted: host.unlisted || (is_version_6 && self.is_new_with_live_runners(&host)),
+            ..host
+        };
         let host = match host.host_epoch {
             Some(_) if same_boot => host,
-            _ => new_host_epoch(tx, host, rebooted),
+            _ => begin_host_epoch(tx, host, rebooted),
         };
         let host_epoch = host.host_epoch.unwrap_or_else(|| tx.epoch());
-        let host = self.updated(tx, host, rebooted, is_version_6);
+        let host = self.ready_host_record(tx, host, rebooted, is_version_6);
         if becomes_ready {
-            tx.host_event(EventKind::HostReady, &host, if rebooted { "host_rebooted" } else { "" });
+            tx.emit_host_event(EventKind::HostReady, &host, if rebooted { "host_rebooted" } else { "" });
         }
         tx.put_host(host);
         if is_version_6 && rebooted {
+            // Note on each of the host's runners that it was started before this reboot.
             boots::mark_earlier_boot(tx, &old_record);
         }
-        let acknowledged = self.apply_list(tx);
+        let acknowledged = self.apply_observations(tx);
         if is_version_6 {
             self.reconcile_list(tx)
         } else {
             self.reconcile_absent_version_5(tx, rebooted)
         }
-        forget_settled_reboot(tx, self.host);
+        clear_reboot_if_resolved(tx, self.host);
         Ok(Success::done(Reply::Connected { host_epoch, acknowledged }))
     }
 }
 
 impl HostConnect {
-    /// Whether a host that connects for the first time already has live runners. It then joined in entries that a recovery has lost
-    /// (rule P30), and the cluster does not know whether these runners have a deadline (rule P13).
-    fn brings_runners(&self, host: &HostRecord) -> bool {
+    /// Whether a host that connects for the first time already has live runners. If so, a recovery has lost the log entries
+    /// of its earlier connections (rule P30), and the cluster does not know whether these runners have a deadline (rule P13).
+    fn is_new_with_live_runners(&self, host: &HostRecord) -> bool {
         host.boot_id.is_empty() && self.observations.iter().any(|observation| !observation.state.is_ended())
     }
 
-    /// Checks the length of the list of runners.
-    fn check_length(&self, is_version_6: bool) -> Result<(), Rejected> {
+    fn check_runner_count(&self, is_version_6: bool) -> Result<(), Rejected> {
         if !is_version_6 {
-            return check_count(self.observations.len());
+            return check_observation_count(self.observations.len());
         }
         if self.observations.len() <= LISTED_MAX {
             return Ok(());
@@ -129,11 +138,13 @@ impl HostConnect {
         Err(Rejected::new(Code::TooMany, message, "report the ended runners after the hello"))
     }
 
-    /// Refuses a host that still runs an epoch that a fence has covered (rule P3). The runner's deadline should have ended it; the host
-    /// must end it before it is admitted.
-    fn check_covered(&self, host: &HostRecord) -> Result<(), Rejected> {
-        let alive = |o: &&Observation| !o.state.is_ended() && host.covered.get(&o.runner) == Some(&o.epoch);
-        let alive: Vec<_> = self.observations.iter().filter(alive).collect();
+    /// Refuses a host that still runs an epoch that a fence has covered (rule P3). Such a runner should have stopped at its
+    /// deadline. The host is admitted only after it has stopped the runner.
+    fn check_no_covered_runner_is_alive(&self, host: &HostRecord) -> Result<(), Rejected> {
+        let is_covered_and_alive = |observation: &&Observation| {
+            !observation.state.is_ended() && host.covered.get(&observation.runner) == Some(&observation.epoch)
+        };
+        let alive: Vec<_> = self.observations.iter().filter(is_covered_and_alive).collect();
         let Some(first) = alive.first() else { return Ok(()) };
         let message = format!(
             "host {} still lists {} runners that were fenced, the first is {} {}",
@@ -145,14 +156,14 @@ impl HostConnect {
         Err(Rejected::new(Code::CoveredAlive, message, "end them, then connect again"))
     }
 
-    /// Checks that there is a boot id, and the limits on the texts, features and slots.
-    fn check_texts(&self) -> Result<(), Rejected> {
+    /// Checks that the hello has a boot id, and that its texts, features and slots (units of room for runners) are within limits.
+    fn check_facts(&self) -> Result<(), Rejected> {
         let texts = [&self.boot_id, &self.agent_version];
         let is_too_long = |text: &&String| text.len() > TEXT_BYTES_MAX;
         let features = self.facts.features.iter().collect::<Vec<_>>();
         let has_long_text = texts.iter().chain(&features).any(is_too_long);
         if has_long_text || features.len() > FEATURES_MAX || self.boot_id.is_empty() {
-            let message = "a hello needs a boot id, and short facts";
+            let message = "the hello has no boot id, or has too many features or a text that is too long";
             return Err(Rejected::bad_argument("facts", message, "update the agent"));
         }
         if self.facts.slots > SLOTS_MAX {
@@ -163,10 +174,16 @@ impl HostConnect {
     }
 
     /// Returns the host's record in the state `Ready`, with the facts of this hello.
-    fn updated(&self, tx: &Tx<'_>, host: HostRecord, rebooted: bool, is_version_6: bool) -> HostRecord {
-        // A hello from an ended boot can arrive after the hello of the next boot. The newer boot must then not be recorded as the
-        // previous one, or its next hello would look like that of a second machine.
-        let late = is_version_6 && self.connection < host.connection;
+    fn ready_host_record(
+        &self,
+        tx: &Tx<'_>,
+        host: HostRecord,
+        rebooted: bool,
+        is_version_6: bool,
+    ) -> HostRecord {
+        // A delayed hello from an earlier boot can arrive after the hello of the current boot. The current boot must then not be
+        // recorded as the previous one, or its next hello would look as if it came from a clone.
+        let is_delayed = is_version_6 && self.connection < host.connection;
         let since = if host.state == HostState::Ready { host.since } else { tx.now() };
         HostRecord {
             state: HostState::Ready,
@@ -174,9 +191,10 @@ impl HostConnect {
             cpu_milli: self.facts.cpu_milli,
             memory_bytes: self.facts.memory_bytes,
             features: self.facts.features.clone(),
+            // Despite its name, this field holds the mechanism by which the host kills a runner's processes.
             fence: self.facts.fence,
             memory_pressure: false,
-            previous_boot_id: if rebooted && !late { host.boot_id } else { host.previous_boot_id },
+            previous_boot_id: if rebooted && !is_delayed { host.boot_id } else { host.previous_boot_id },
             boot_id: self.boot_id.clone(),
             connection: self.connection,
             gateway: Some(self.gateway),
@@ -187,90 +205,101 @@ impl HostConnect {
         }
     }
 
-    /// Applies the report of each listed runner, and returns the keys with which the reports are acknowledged.
-    fn apply_list(&self, tx: &mut Tx<'_>) -> Vec<ObservedKey> {
+    /// Applies the observation (the host's report) of each listed runner. Returns the keys that identify the observations, so
+    /// that the reply can acknowledge them.
+    fn apply_observations(&self, tx: &mut Tx<'_>) -> Vec<ObservedKey> {
         let mut acknowledged = Vec::with_capacity(self.observations.len());
-        let mut unknown = tx.state().host(self.host).map_or(0, |host| host.unknown_runners);
+        let mut unknown_count = tx.state().host(self.host).map_or(0, |host| host.unknown_runners);
         for observation in &self.observations {
-            adopt_newer(tx, self.host, observation);
-            if observe(tx, self.host, observation) == ObserveResult::UnknownRunner
-                && unknown < UNKNOWN_RUNNERS_MAX
+            adopt_newer_epoch(tx, self.host, observation);
+            if apply_observation(tx, self.host, observation) == ObserveResult::UnknownRunner
+                && unknown_count < UNKNOWN_RUNNERS_MAX
             {
-                unknown += u32::from(record_orphan(tx, self.host, observation));
+                unknown_count += u32::from(record_orphan(tx, self.host, observation));
             }
             acknowledged.push(observation.key());
         }
-        if let Some(host) = tx.state().host(self.host).filter(|host| host.unknown_runners != unknown).cloned()
+        if let Some(host) =
+            tx.state().host(self.host).filter(|host| host.unknown_runners != unknown_count).cloned()
         {
-            tx.put_host(HostRecord { unknown_runners: unknown, ..host });
+            tx.put_host(HostRecord { unknown_runners: unknown_count, ..host });
         }
         acknowledged
     }
 }
 
-/// Marks a runner as lost because the host's list lacks it. The mark replaces an earlier `Lost::HostUnreachable`, which a lease renewal
-/// would clear. Only a report about the runner clears this one (rule P14).
+/// Marks a runner as lost because the host's list lacks it. The runner must stay lost until the host reports on it (rule P14).
+/// An earlier reason `HostUnreachable` is therefore replaced, because the host's next lease renewal would clear that reason.
 fn mark_not_listed(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    let lost = runner.lost.filter(|lost| *lost != Lost::HostUnreachable);
-    mark_lost(tx, RunnerRecord { lost, ..runner }, Lost::NotListed);
+    let lost = runner.lost.filter(|lost| *lost != LostReason::HostUnreachable);
+    mark_lost(tx, RunnerRecord { lost, ..runner }, LostReason::NotListed);
 }
 
-/// Maximum runners in one hello: more than a host can run, and about as many as fit in an entry.
+/// The most runners in one hello. This is more than a host can run, and about as many as fit in one Raft log entry.
 pub const LISTED_MAX: usize = 65_536;
 
-/// The most unknown runners that are recorded for one host between recoveries (rule P14). That is as many as the log entries that
-/// a recovery has lost may have placed on it. Further ones keep running, but are not shown.
+/// How many runners that the cluster does not know are recorded for one host between two recoveries (rule P14). The limit leaves
+/// room for all runners that the lost log entries could have started on the host. Further ones keep running, but are not shown.
 const UNKNOWN_RUNNERS_MAX: u32 = 8192;
 
 /// Maximum features per host.
 const FEATURES_MAX: usize = 64;
 
-/// The project that holds runners that a host reports but the cluster does not know.
+/// The name of the project for *orphans*: runners that a host reports but the cluster does not know.
 pub(super) const ORPHANED: &str = "orphaned";
 
-/// Gives the host a new host epoch, which begins with this entry (rule P3), and sets its lease (rule P13). The cluster's only host gets an
-/// unbounded lease. After a recovery the host must first confirm that its runners have deadlines. A fresh boot has no runner that could
-/// lack one. A host that returns after a fence keeps the kind of lease that it had.
-fn new_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
+/// Gives the host a new host epoch, which begins with this entry (rule P3), and sets its lease (rule P13). The first case that
+/// applies decides the kind of lease:
+///
+/// - If the cluster has no other host, the lease is unbounded.
+/// - After a recovery it is bounding, because the host must first confirm that its runners have deadlines.
+/// - After a fresh boot it is bounded, because no runner exists yet that could lack a deadline.
+/// - Otherwise the host returns after a fence, and keeps the kind of lease that it had.
+fn begin_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
     let cluster = tx.state().cluster();
     let is_fresh_boot = rebooted || host.boot_id.is_empty();
     let bound = match () {
-        () if tx.state().hosts_present() == 1 => LeaseBound::Unbounded,
+        () if tx.state().present_host_count() == 1 => LeaseBound::Unbounded,
         () if host.unlisted => LeaseBound::Bounding,
         () if is_fresh_boot => LeaseBound::Bounded,
         () => host.lease.bound,
     };
-    // `widened_ms` is the longest extension of the lease that the host may have received during cluster maintenance.
-    let kept = if is_fresh_boot && !host.unlisted { 0 } else { host.lease.widened_ms };
-    let widened_ms = kept.max(cluster.map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now())));
+    // During maintenance (an announced absence of the nodes), hosts extend their runners' deadlines. `widened_ms` is the longest
+    // extension that this host might have received.
+    let earlier_extension_ms = if is_fresh_boot && !host.unlisted { 0 } else { host.lease.widened_ms };
+    let widened_ms =
+        earlier_extension_ms.max(cluster.map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now())));
     let ttl_ms = cluster.map_or(host.lease.ttl_ms, |cluster| cluster.lease.ttl_ms);
-    let at = tx.epoch();
-    // `fenced` holds the host epoch that ended last.
-    let old = host.host_epoch.or(host.fenced);
+    let new_epoch = tx.epoch();
+    // If a fence has ended the previous host epoch, it has moved that epoch from `host_epoch` to `fenced`.
+    let previous_epoch = host.host_epoch.or(host.fenced);
     HostRecord {
-        host_epoch: Some(at),
+        host_epoch: Some(new_epoch),
         fenced: None,
         covered: BTreeMap::new(),
-        rebooted: old.filter(|_| rebooted).map(|old| Reboot { old, at }).or(host.rebooted),
+        rebooted: previous_epoch
+            .filter(|_| rebooted)
+            .map(|old| Reboot { old, at: new_epoch })
+            .or(host.rebooted),
         lease: HostLease { ttl_ms, bound, widened_ms },
         unlisted: false,
         ..host
     }
 }
 
-/// Clears the host's record of a reboot if no runner of the earlier boot still waits for proof that the boot has ended.
-fn forget_settled_reboot(tx: &mut Tx<'_>, host: HostId) {
+/// Clears the host's record of a reboot, unless runners from before the reboot are still waiting to be declared dead.
+fn clear_reboot_if_resolved(tx: &mut Tx<'_>, host: HostId) {
     let host = tx.state().host(host).filter(|host| host.rebooted.is_some()).cloned();
-    if let Some(host) = host.filter(|host| reboot_waiting(tx.state(), host.id).is_empty()) {
+    if let Some(host) = host.filter(|host| runners_of_earlier_boots(tx.state(), host.id).is_empty()) {
         tx.put_host(HostRecord { rebooted: None, ..host });
     }
 }
 
 /// Cordons a host whose identity two machines share, so that it gets no new runners, and emits an alert (rule P8).
 fn mark_cloned(tx: &mut Tx<'_>, host: HostRecord) -> HostRecord {
-    tx.host_event(EventKind::SystemAlert, &host, &clone_message(&host));
+    tx.emit_host_event(EventKind::SystemAlert, &host, &clone_message(&host));
     if !host.cordoned {
-        tx.host_event(EventKind::HostCordoned, &host, "duplicate_host");
+        tx.emit_host_event(EventKind::HostCordoned, &host, "duplicate_host");
     }
     HostRecord { cordoned: true, cloned: true, ..host }
 }
@@ -287,56 +316,66 @@ fn clone_message(host: &HostRecord) -> String {
     format!("host {} has come back to an earlier boot: two machines share its identity", host.name)
 }
 
-/// Takes over a start of a known runner that is newer than the one in the state. The host got that start in log entries that a
-/// recovery has lost (rule P30).
-fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
+/// Updates a known runner whose host reports a newer epoch than the replicated state has. This happens if a recovery has lost the
+/// log entries that started that epoch (rule P30).
+fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     let state = tx.state();
     let (Some(runner), Some(host)) = (state.runner(observation.runner), state.host(host)) else { return };
-    let newer = Some(observation.epoch) > runner.epoch;
-    // If the runner has ended both in the state and on the host, there is nothing to adopt. If it has ended only in the state, the lost
-    // entries restarted it.
+    let is_newer = Some(observation.epoch) > runner.epoch;
+    // If the runner has ended both in the state and on the host, there is nothing to adopt. If it has ended only in the
+    // state, then the lost log entries restarted it, and the new epoch is adopted.
     let ended_on_both = !runner.is_live() && observation.state.is_ended();
-    // The runner has been placed again since the recovery, so this report is outdated.
-    let outdated = Some(observation.epoch.incarnation) < runner.launched_in;
-    if !newer || observation.epoch.incarnation >= tx.epoch().incarnation || ended_on_both || outdated {
+    // `launched_in` is the incarnation in which the runner was launched or last placed on a host. The report is outdated if its
+    // epoch began in an earlier incarnation.
+    let is_outdated = Some(observation.epoch.incarnation) < runner.launched_in;
+    // Only an epoch from before the last recovery can have been lost.
+    let began_after_recovery = observation.epoch.incarnation >= tx.epoch().incarnation;
+    if !is_newer || began_after_recovery || ended_on_both || is_outdated {
         return;
     }
-    let is_version_6 = state.is_at(VERSION_6);
-    // Another host has listed this runner since the recovery, so it is alive there and stays there.
-    let elsewhere = runner.host != Some(host.id) && runner.state.is_placed() && runner.lost.is_none();
-    if is_version_6 && elsewhere {
+    let is_version_6 = state.is_version_at_least(VERSION_6);
+    // If another host has listed this runner since the recovery, the runner is alive there and stays there.
+    let is_on_other_host = runner.host != Some(host.id) && runner.state.is_placed() && runner.lost.is_none();
+    if is_version_6 && is_on_other_host {
         return;
     }
-    // A user has killed the runner since the recovery, so the adopted start must be stopped too.
-    let killed = is_version_6 && runner.marks.killed_in == Some(tx.epoch().incarnation);
+    // If a user has killed the runner since the recovery, the adopted epoch must be stopped too. `killed_in` is the incarnation
+    // in which the user did so.
+    let was_killed = is_version_6 && runner.marks.killed_in == Some(tx.epoch().incarnation);
+    // If another runner has taken this runner's name in the meantime, this runner gets a new name.
     let name_is_free = state.live_runner_named(&runner.name).is_none_or(|other| other.id == runner.id);
     let new_name = format!("{ORPHANED}-{}", runner.id).parse().ok().filter(|_| !name_is_free);
     let runner = RunnerRecord {
         name: new_name.unwrap_or_else(|| runner.name.clone()),
         state: RunnerState::Starting,
         lost: None,
-        want: if runner.is_live() || killed { runner.want } else { Want::Run },
+        // `want` says whether the cluster wants the runner to run or to stop.
+        want: if runner.is_live() || was_killed { runner.want } else { Want::Run },
         admitted: true,
         epoch: Some(observation.epoch),
         host: Some(host.id),
-        on_disconnect: placed_policy(&runner.spec, host),
-        hold_ms: placed_hold(state, &runner.spec),
+        // These two fields say whether the runner stops when its host loses contact with the leader, and after how long.
+        on_disconnect: policy_at_placement(&runner.spec, host),
+        hold_ms: hold_at_placement(state, &runner.spec),
+        // The sequence number of the last applied report. None has been applied in this epoch yet.
         rev: 0,
         exit: None,
         ended_at: None,
+        // A runner counts as settled unless it has ended without proof that all its processes are gone.
         settled: true,
         reason: String::new(),
-        retry: runner.retry.clone().map(|retry| retry.placed(tx.now())),
-        // Keep `killed_in`, because another host may list an even newer start that must be stopped too.
+        retry: runner.retry.clone().map(|retry| retry.after_placement(tx.now())),
+        // `marks` are notes about the previous epoch, so they are reset. Only `killed_in` is kept, because another host might
+        // list an even newer epoch that must be stopped too.
         marks: Marks { killed_in: runner.marks.killed_in, ..Marks::default() },
         ..runner.clone()
     };
-    tx.runner_event(EventKind::RunnerRecovered, &runner, "listed by its host");
+    tx.emit_runner_event(EventKind::RunnerRecovered, &runner, "listed by its host");
     tx.put_runner(runner);
 }
 
-/// Records a live runner that the cluster does not know. It goes into the project `orphaned`, where an operator can see and kill it
-/// (rule P14). Returns whether it counts towards [`UNKNOWN_RUNNERS_MAX`].
+/// Records a live runner that the cluster does not know. It goes into the project `orphaned`, where an operator can see and kill
+/// it (rule P14). Returns whether the runner was recorded and counts towards [`UNKNOWN_RUNNERS_MAX`].
 fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool {
     let (Ok(project), Ok(name)) =
         (ORPHANED.parse::<ProjectName>(), format!("{ORPHANED}-{}", observation.runner).parse())
@@ -348,7 +387,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
     }
     let created_at = tx.now();
     let spec = RunnerSpec { slots: 1, workdir: "/".into(), ..RunnerSpec::default() };
-    let hold_ms = placed_hold(tx.state(), &spec);
+    let hold_ms = hold_at_placement(tx.state(), &spec);
     if tx.state().project(&project).is_none() {
         tx.put(Row::from(ProjectRecord {
             name: project.clone(),
@@ -377,7 +416,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
         want: Want::Run,
         restart_wanted: false,
         admitted: true,
-        queued: tx.next_place(),
+        queued: tx.next_queue_place(),
         epoch: Some(observation.epoch),
         host: Some(host),
         on_disconnect: OnDisconnect::Keep,
@@ -385,6 +424,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
         pinned: Some(host),
         rev: observation.rev,
         pid: observation.pid,
+        // Despite its name, this field holds the mechanism by which the host kills the runner's processes.
         fence: observation.fence,
         exit: None,
         reason: ORPHANED.into(),
@@ -402,10 +442,14 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
         earlier: Vec::new(),
         marks: Marks::default(),
     };
-    tx.runner_event(EventKind::SystemAlert, &runner, "a host has a runner that the cluster does not know");
+    tx.emit_runner_event(
+        EventKind::SystemAlert,
+        &runner,
+        "a host has a runner that the cluster does not know",
+    );
     tx.put_runner(runner);
     // Clusters before version 6 do not count unknown runners (rule P22).
-    tx.state().is_at(VERSION_6)
+    tx.state().is_version_at_least(VERSION_6)
 }
 
 #[cfg(test)]

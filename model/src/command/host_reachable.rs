@@ -1,8 +1,10 @@
 //! The replicated command `HostReachable`, which the leader proposes when an unreachable host renews its lease again (rule P7 in
-//! docs/protocol.md). The host's runners are then no longer shown as lost.
+//! docs/protocol.md). A host renews its *lease* regularly to show that it is alive. While a host is unreachable, its *runners*
+//! (the programs that the cluster runs on it) are marked as lost. `HostReachable` clears that mark.
 //!
-//! A host renews its *lease* regularly to show that it is alive. If it stays silent for too long, the leader *fences* it: it declares the
-//! host's runners dead. A *host epoch* is the period from a host's admission until it reboots or is fenced.
+//! If a host stays silent for too long, the leader *fences* it, which means that the leader declares the host's runners dead. A
+//! *host epoch* is the period from when the cluster admits a host until the host reboots or is fenced. A host that merely
+//! reconnects keeps its host epoch (rule P3).
 
 use super::host_unreachable::host_with_epoch;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
@@ -11,13 +13,14 @@ use crate::host::{HostLease, HostRecord, HostState};
 use crate::id::{Epoch, HostId};
 use crate::lifecycle::clear_lost;
 use crate::reply::Reply;
-use crate::runner::Lost;
+use crate::runner::LostReason;
 use crate::tx::Tx;
 
 /// Undoes [`super::HostUnreachable`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostReachable {
     pub host: HostId,
+    /// The command is rejected unless this is still the host's current host epoch.
     pub host_epoch: Epoch,
 }
 
@@ -28,13 +31,15 @@ impl CommandHandler for HostReachable {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = host_with_epoch(tx, self.host, self.host_epoch)?;
         if host.state == HostState::Unreachable {
-            tx.host_event(EventKind::HostReady, &host, "");
-            let since = tx.now();
+            tx.emit_host_event(EventKind::HostReady, &host, "");
             let lease = with_maintenance_extension(tx, host.lease);
-            tx.put_host(HostRecord { state: HostState::Ready, since, lease, ..host });
-            let lost = tx.state().runners_on(self.host).filter(|r| r.lost == Some(Lost::HostUnreachable));
-            let lost: Vec<_> = lost.cloned().collect();
-            for runner in lost {
+            tx.put_host(HostRecord { state: HostState::Ready, since: tx.now(), lease, ..host });
+            let lost_runners = tx
+                .state()
+                .runners_on(self.host)
+                .filter(|runner| runner.lost == Some(LostReason::HostUnreachable));
+            let lost_runners: Vec<_> = lost_runners.cloned().collect();
+            for runner in lost_runners {
                 clear_lost(tx, runner);
             }
         }
@@ -42,10 +47,17 @@ impl CommandHandler for HostReachable {
     }
 }
 
-/// Leases are extended while the cluster is in maintenance (rule P13). This records the current extension for a host that has become
-/// reachable. It is not recorded earlier, because the host received no extension while it was silent, and its fence must not be delayed.
+/// Returns `lease` with the current maintenance extension recorded in its field `widened_ms`.
+///
+/// *Maintenance* is a planned outage of the Raft nodes. So that runners survive it, the hosts' leases are extended (rule P13).
+/// Before the leader fences a silent host, it therefore waits longer, by the extension that is recorded for that host.
+///
+/// A host that was unreachable when the maintenance began did not receive the extension. Its extension is recorded only once the
+/// host is reachable again, because recording it earlier would needlessly delay fencing the host.
 pub(super) fn with_maintenance_extension(tx: &Tx<'_>, lease: HostLease) -> HostLease {
-    if !tx.state().is_at(VERSION_6) {
+    // Older releases leave the lease unchanged. All nodes must compute the same state, so this node does the same until the
+    // cluster has been upgraded to version 6.
+    if !tx.state().is_version_at_least(VERSION_6) {
         return lease;
     }
     let extension_ms = tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
@@ -57,25 +69,32 @@ mod tests {
     use crate::lab::Lab;
     use crate::{EventKind, RunnerState, ShownState};
 
+    /// How many runners a test host has room for.
+    const HOST_SLOTS: u32 = 4;
+
     #[test]
-    fn a_runner_missing_from_the_hosts_list_stays_lost() {
+    fn a_runner_that_its_host_no_longer_reports_stays_lost() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
-        lab.create_project("web", 3).unwrap();
+        let host = lab.add_connected_host("a", HOST_SLOTS);
+        let max_runners = 3;
+        lab.create_project("web", max_runners).unwrap();
         let runner = lab.launch("web", 1)[0];
         let epoch = lab.assign(runner, host).unwrap();
-        lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
-        lab.connect(host, "boot-a", 2, vec![]);
-        lab.unreachable(host).unwrap();
+        let revision = 1;
+        lab.report(host, vec![lab.build_observation(runner, epoch, revision, RunnerState::Running)]).unwrap();
+        // The host reconnects without a reboot, and reports no runners.
+        let (same_boot_id, connection_number) = ("boot-a", 2);
+        lab.connect(host, same_boot_id, connection_number, vec![]);
+        lab.mark_unreachable(host).unwrap();
         lab.reachable(host).unwrap();
         assert_eq!(lab.state.runner(runner).unwrap().shown_state(), ShownState::Lost);
     }
 
     #[test]
-    fn emits_no_event_for_a_host_that_is_ready() {
+    fn emits_no_event_for_a_host_that_is_already_reachable() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", HOST_SLOTS);
         lab.reachable(host).unwrap();
-        assert_eq!(lab.events_of(EventKind::HostReady), 1, "the connect's only");
+        assert_eq!(lab.events_of(EventKind::HostReady), 1, "the only event is from when the host connected");
     }
 }

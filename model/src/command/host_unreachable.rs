@@ -1,18 +1,21 @@
-//! The replicated command `HostUnreachable`, which the leader proposes when a host has not renewed its lease in time (rule P7 in
-//! docs/protocol.md). A runner is lost while the cluster cannot tell whether it runs. A host epoch is the period from a host's admission
-//! until it reboots or is fenced. Fencing is a later step, in which the leader declares the host's runners dead.
+//! The replicated command `HostUnreachable`. A host shows that it is alive by renewing a lease, and the leader proposes this
+//! command when a renewal is overdue (rule P7 in docs/protocol.md).
+//!
+//! A *runner* is a process that the cluster runs on a host. It is *lost* while the cluster cannot tell whether it still runs. If
+//! the host stays silent, the leader later *fences* the host, which means that it declares the host's runners dead. A *host
+//! epoch* begins when the cluster accepts a host's connection, and lasts until the host reboots or is fenced.
 
-use super::report::known_host;
+use super::report::require_member_host;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::{Epoch, HostId};
 use crate::lifecycle::mark_lost;
 use crate::reply::{Code, Rejected, Reply};
-use crate::runner::Lost;
+use crate::runner::LostReason;
 use crate::tx::Tx;
 
-/// Marks the host as unreachable and its runners as lost; its host epoch continues.
+/// Marks the host as unreachable and its runners as lost. This does not end the host epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostUnreachable {
     pub host: HostId,
@@ -32,10 +35,11 @@ impl CommandHandler for HostUnreachable {
     }
 }
 
-/// The host, if it still holds this host epoch.
+/// Returns the host's record. Fails if the host is unknown, or if `host_epoch` is not its current host epoch.
 pub(super) fn host_with_epoch(tx: &Tx<'_>, id: HostId, host_epoch: Epoch) -> Result<HostRecord, Rejected> {
-    let host = known_host(tx, id)?;
+    let host = require_member_host(tx, id)?;
     if host.host_epoch != Some(host_epoch) {
+        // The error code is always `Fenced`, even if the host epoch was ended by a reboot.
         let message = format!("host {} does not hold host epoch {host_epoch} any more", host.name);
         return Err(Rejected::new(Code::Fenced, message, ""));
     }
@@ -45,12 +49,12 @@ pub(super) fn host_with_epoch(tx: &Tx<'_>, id: HostId, host_epoch: Epoch) -> Res
 /// Marks the host as unreachable and its runners as lost.
 pub(super) fn mark_unreachable(tx: &mut Tx<'_>, host: HostRecord) {
     let id = host.id;
-    tx.host_event(EventKind::HostUnreachable, &host, "");
+    tx.emit_host_event(EventKind::HostUnreachable, &host, "");
     let since = tx.now();
     tx.put_host(HostRecord { state: HostState::Unreachable, since, ..host });
     let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
     for runner in runners {
-        mark_lost(tx, runner, Lost::HostUnreachable);
+        mark_lost(tx, runner, LostReason::HostUnreachable);
     }
 }
 
@@ -63,30 +67,35 @@ mod tests {
 
     #[test]
     fn runners_show_as_lost_and_come_back_with_the_host() {
+        // `Lab` is a state machine for tests. Set up a host with room for 4 runners, and place one runner on it.
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 3).unwrap();
         let runner = lab.launch("web", 1)[0];
         lab.assign(runner, host).unwrap();
-        lab.unreachable(host).unwrap();
-        lab.unreachable(host).unwrap();
-        let shown = |lab: &Lab| lab.state.runner(runner).unwrap().shown_state();
-        assert_eq!(shown(&lab), ShownState::Lost);
-        assert_eq!(lab.state.count(ShownState::Lost), 1);
+        lab.mark_unreachable(host).unwrap();
+        // Repeating the command changes nothing.
+        lab.mark_unreachable(host).unwrap();
+        let shown_state = |lab: &Lab| lab.state.runner(runner).unwrap().shown_state();
+        assert_eq!(shown_state(&lab), ShownState::Lost);
+        assert_eq!(lab.state.runner_count_in(ShownState::Lost), 1);
         assert_eq!(lab.events_of(EventKind::RunnerLost), 1);
-        assert_eq!(lab.state.placeable().count(), 0);
+        let hosts_taking_runners = lab.state.placeable_hosts().count();
+        assert_eq!(hosts_taking_runners, 0);
+        // Mark the host as reachable again.
         lab.reachable(host).unwrap();
-        assert_eq!(shown(&lab), ShownState::Starting);
+        assert_eq!(shown_state(&lab), ShownState::Starting);
         assert_eq!(lab.state.host(host).unwrap().state, HostState::Ready);
     }
 
     #[test]
-    fn only_the_present_host_epoch_counts() {
+    fn a_command_for_an_earlier_host_epoch_is_refused() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
-        let old = lab.state.host(host).unwrap().host_epoch.unwrap();
+        let host = lab.add_connected_host("a", 4);
+        let old_epoch = lab.state.host(host).unwrap().host_epoch.unwrap();
+        // The host connects with a new boot id, as after a reboot. That begins a new host epoch.
         lab.connect(host, "boot-b", 2, vec![]);
-        let command = Command::HostUnreachable(HostUnreachable { host, host_epoch: old });
-        assert_eq!(lab.system(command).unwrap_err().code, Code::Fenced);
+        let command = Command::HostUnreachable(HostUnreachable { host, host_epoch: old_epoch });
+        assert_eq!(lab.apply_as_system(command).unwrap_err().code, Code::Fenced);
     }
 }

@@ -1,9 +1,9 @@
-//! The replicated command `InitCluster`, the first entry in a cluster's log. A key is identified by the hash of its SubjectPublicKeyInfo
-//! (`spki`).
+//! The replicated command `InitCluster`, the first entry in a cluster's Raft log. The public key of a node or user is identified
+//! by the hash of its SubjectPublicKeyInfo (`spki`).
 
 use std::sync::Arc;
 
-use super::finalize::check_new_enough;
+use super::finalize::check_supports_cluster_version;
 use crate::cluster::{ClockRecord, ClusterRecord, LeaseSettings, NodeAddresses, NodeRecord, SecretBytes};
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
@@ -15,23 +15,23 @@ use crate::row::Row;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Founds the cluster: its CA, its first node and its first user.
+/// Creates the cluster with its CA, its first node and its first user, who is an admin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitCluster {
     pub cluster: ClusterId,
-    /// A random value for the first incarnation. An incarnation is a number that each restore or forced recovery raises, and the nonce
-    /// tells two clusters with the same number apart.
+    /// The random part of the first incarnation. An incarnation consists of a counter and a nonce. Each restore or forced
+    /// recovery of the cluster raises the counter. The nonce distinguishes two clusters whose counters are equal.
     pub nonce: [u8; 16],
-    /// The timing of the hosts' leases.
+    /// The timing of the leases that hosts renew to show that they are alive.
     pub lease: LeaseSettings,
     pub ca_cert_der: Vec<u8>,
     pub ca_key_der: SecretBytes,
     pub node: NodeId,
     pub node_addresses: NodeAddresses,
     pub node_spki: SpkiHash,
-    /// The release of the program that the first node runs.
+    /// The release of `stratavored` that the first node runs.
     pub node_version: String,
-    /// The cluster version to begin with, which determines what entries do (rule P22 in docs/protocol.md).
+    /// The initial cluster version, which selects the features that are in force (rule P22 in docs/protocol.md).
     pub version: u32,
     /// The newest cluster version that the first node supports.
     pub node_max_version: u32,
@@ -49,10 +49,10 @@ impl CommandHandler for InitCluster {
             return Err(Rejected::new(Code::AlreadyInitialized, message, "start it with `stratavored run`"));
         }
         if self.node_spki == self.admin_spki {
-            return Err(key_in_use("admin_spki"));
+            return Err(key_in_use_error("admin_spki"));
         }
         // The first node must support the cluster version. A version of 0 counts as 1.
-        check_new_enough(self.version.max(1), self.node_max_version)?;
+        check_supports_cluster_version(self.version.max(1), self.node_max_version)?;
         let now = tx.now();
         tx.put(Row::Cluster(Arc::new(ClusterRecord {
             id: self.cluster,
@@ -63,16 +63,23 @@ impl CommandHandler for InitCluster {
             ca_key_der: self.ca_key_der.clone(),
             version: self.version.max(1),
             next_node: NodeId(self.node.0.saturating_add(1)),
+            // No log entry has raised the incarnation yet.
             raised_at_index: 0,
             maintenance: None,
             former_cas: Vec::new(),
+            // No removed node knows the CA's private key.
             ca_lost_at: 0,
+            // The session store, which holds the conversations and files of coding agents, has not been used yet.
             has_store: false,
             resources: Default::default(),
+            // User roles were introduced in cluster version 6.
             began_with_roles: self.version >= crate::VERSION_6,
             quotas: Default::default(),
             configured_quotas: String::new(),
         })));
+        // `now` is the cluster time. `age` is also a point in time, and decides when data is old enough to delete. It follows
+        // `now` at a limited speed, so that a wrong system clock cannot delete everything at once. A request whose id was created
+        // before `dedup_floor` is refused, because the cluster can no longer tell whether it is a duplicate.
         tx.put_clock(ClockRecord { now, age: now, dedup_floor: Millis(0) });
         tx.put(Row::from(NodeRecord {
             id: self.node,
@@ -87,37 +94,41 @@ impl CommandHandler for InitCluster {
             name: self.admin.clone(),
             created_at: now,
             removed: false,
+            // A user without stored roles is an admin.
             roles: None,
+            // How often rights were taken away from this user.
             demotions: 0,
         }));
-        register(tx, self.node_spki, Actor::Node(self.node), None)?;
-        register(tx, self.admin_spki, Actor::User(self.admin.clone()), None)?;
-        tx.event(EventKind::ClusterInitialized, &format!("cluster {}", self.cluster));
-        tx.event(EventKind::NodeJoined, &format!("node {}", self.node));
-        tx.event(EventKind::UserJoined, &format!("user {}", self.admin));
+        register_public_key(tx, self.node_spki, Actor::Node(self.node), None)?;
+        register_public_key(tx, self.admin_spki, Actor::User(self.admin.clone()), None)?;
+        tx.emit_event(EventKind::ClusterInitialized, &format!("cluster {}", self.cluster));
+        tx.emit_event(EventKind::NodeJoined, &format!("node {}", self.node));
+        tx.emit_event(EventKind::UserJoined, &format!("user {}", self.admin));
         Ok(Success::done(Reply::Node(self.node)))
     }
 }
 
-/// Registers a key for `identity`, and refuses one that is already in use. `token` is the join token that was redeemed for it, if any.
-pub(crate) fn register(
+/// Registers a public key for `identity`. Fails if the key is already in use. `token` identifies the join token (a secret for
+/// joining the cluster) that was used to register the key, if any.
+pub(crate) fn register_public_key(
     tx: &mut Tx<'_>,
     spki: SpkiHash,
     identity: Actor,
     token: Option<TokenId>,
 ) -> Result<(), Rejected> {
     if tx.state().key(&spki).is_some() {
-        return Err(key_in_use("spki"));
+        return Err(key_in_use_error("spki"));
     }
     let registered_at = tx.now();
+    // `bearer` is set only in a record that stands for a secret, such as an API token, instead of a public key.
     tx.put(Row::Key(KeyRecord { spki, identity, registered_at, token, removed: false, bearer: None }));
     Ok(())
 }
 
-fn key_in_use(field: &str) -> Rejected {
+fn key_in_use_error(field: &str) -> Rejected {
     let message = "this key is registered already";
     Rejected::new(Code::IdTaken, message, "make a new key: start over in an empty data directory")
-        .field(field)
+        .with_field(field)
 }
 
 #[cfg(test)]
@@ -126,21 +137,22 @@ mod tests {
     use crate::{Actor, Code, EventKind, query};
 
     #[test]
-    fn founds_the_cluster_with_node_and_admin() {
+    fn creates_the_cluster_with_its_first_node_and_admin() {
         let lab = Lab::new();
         assert_eq!(lab.state.incarnation(), 1);
         assert_eq!(lab.state.nodes().count(), 1);
         let admin = Actor::User("admin".parse().unwrap());
         // In the test cluster, the admin's key is `[2; 32]` and the node's is `[1; 32]`.
-        assert_eq!(query::admission(&lab.state, &[2; 32], &admin), query::Admission::Admitted);
-        assert_eq!(query::admission(&lab.state, &[1; 32], &admin), query::Admission::Unknown);
+        assert_eq!(query::check_admission(&lab.state, &[2; 32], &admin), query::Admission::Admitted);
+        assert_eq!(query::check_admission(&lab.state, &[1; 32], &admin), query::Admission::Unknown);
         assert_eq!(lab.events_of(EventKind::ClusterInitialized), 1);
     }
 
     #[test]
     fn a_second_init_is_refused() {
         let mut lab = Lab::new();
-        assert_eq!(lab.system(init()).unwrap_err().code, Code::AlreadyInitialized);
+        // `Lab::new` has already initialized the cluster. `apply_as_system` applies a command that the cluster itself sends.
+        assert_eq!(lab.apply_as_system(init()).unwrap_err().code, Code::AlreadyInitialized);
     }
 
     #[test]

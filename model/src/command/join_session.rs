@@ -1,13 +1,16 @@
-//! The replicated command `JoinSession` joins a new epoch of a session to the conversation so far. An epoch is one start of the session's
-//! runner. The command sets the resume point, which is the position in the stored conversation from which the epoch continues (rule S2 in
-//! docs/protocol.md). A node proposes it before the agent program, such as Claude Code, starts.
+//! The replicated command `JoinSession` connects a new epoch of a session to the conversation so far. A session is one
+//! conversation with a coding agent, such as Claude Code. A runner is the process that runs the session on a host, and an epoch
+//! is one start of that runner.
+//!
+//! The command sets the resume point, which is the position in the stored conversation from which the epoch continues (rule S2 in
+//! docs/protocol.md). A node proposes the command before the coding agent starts.
 
 use uuid::Uuid;
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::id::Epoch;
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::{Point, ResumePoint, known_session};
+use crate::session::{JournalPosition, ResumePoint, require_session};
 use crate::tx::Tx;
 
 /// Sets the resume point. Only the first command for an epoch has an effect.
@@ -16,7 +19,7 @@ pub struct JoinSession {
     pub session: Uuid,
     pub epoch: Epoch,
     /// The resume point: where the conversation ends, as far as a majority of the nodes has stored it.
-    pub after: Option<Point>,
+    pub after: Option<JournalPosition>,
 }
 
 impl CommandHandler for JoinSession {
@@ -25,17 +28,20 @@ impl CommandHandler for JoinSession {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let mut session = known_session(tx.state(), self.session)?.clone();
+        let mut session = require_session(tx.state(), self.session)?.clone();
         // The owner is the runner that currently runs the session.
-        let owner = session.owner(tx.state()).filter(|owner| owner.epoch == Some(self.epoch));
+        let owner = session.owning_runner(tx.state()).filter(|owner| owner.epoch == Some(self.epoch));
         let Some(host) = owner.and_then(|owner| owner.host) else {
+            // `Fenced` tells the sender that its epoch is no longer the current one.
             return Err(Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""));
         };
         if session.resume_point.is_none_or(|point| point.epoch != self.epoch) {
             session.resume_point =
                 Some(ResumePoint { epoch: self.epoch, host, after: self.after, at: tx.now() });
-            // The session has started, so a request to move it is obsolete, and so is the previous epoch's status.
+            // A user can request a host for the session's next epoch. That epoch has now begun, so the request is obsolete.
             session.requested_host = None;
+            // `summary` still holds the status that the previous epoch reported. Its `closed` flag means that the epoch has ended
+            // and all of its data is saved.
             session.summary.closed = false;
             session.summary.activity = "starting".into();
             session.summary.detail.clear();

@@ -1,23 +1,25 @@
-//! The replicated command `Kill`, behind `stratavore kill`. For a running runner it only requests the stop; the runner ends when its host
-//! reports that (rule P15 in docs/protocol.md).
+//! The replicated command `Kill`, which implements `stratavore kill`. A *runner* is a program that the cluster runs on a host.
+//! For a running runner, `Kill` only requests the stop; the runner is recorded as ended when its host reports the end (rule P15
+//! in docs/protocol.md).
 //!
-//! A runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is proven that none of its processes
-//! is left. An epoch is one start of a runner.
+//! A runner is *live* until it has ended. It is *lost* while the cluster cannot tell whether it runs. An ended runner is
+//! *settled* once it is proven that none of its processes is left. An *epoch* is one start of a runner.
 //!
-//! Cluster version 6 fixed bugs of the first release. Until an operator raises a cluster to that version, the old behaviour stays, so that
-//! old and new nodes apply entries identically.
+//! The *cluster version* selects the behaviour of commands, and an operator raises it once all nodes are upgraded. Version 6
+//! fixed bugs in this command. At a lower version the old behaviour stays, so that old and new nodes apply log entries
+//! identically.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::end::version_5;
 use crate::id::ProjectName;
-use crate::lifecycle::{AfterStop, CLOSED_WHILE_LOST, End, KILLED, ask_to_stop, end_epoch};
+use crate::lifecycle::{AfterStop, CLOSED_WHILE_LOST, EpochEnd, KILLED, ask_to_stop, end_epoch};
 use crate::limits::KILLED_MAX;
-use crate::query::{known_project, resolve_runner};
+use crate::query::{require_project, resolve_runner};
 use crate::reply::{Code, Rejected};
 use crate::restart::Retry;
 use crate::role::{Roles, UserRole};
@@ -28,11 +30,11 @@ use crate::tx::Tx;
 /// Which runners to kill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Selector {
-    /// Ids, unique id prefixes or names; all must resolve.
+    /// Ids, unique id prefixes or names. Each must identify a runner, or the whole command fails.
     Runners(Vec<String>),
-    /// All live ones of a project.
+    /// All live runners of a project.
     Project(ProjectName),
-    /// All live ones in the projects in which the caller is at least a developer.
+    /// All live runners of the projects in which the caller has at least the developer role.
     All,
 }
 
@@ -40,7 +42,8 @@ pub enum Selector {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Kill {
     pub selector: Selector,
-    /// Send SIGKILL without a grace period. A lost runner is recorded as ended at once, and its processes are killed when its host returns.
+    /// Send SIGKILL without a grace period. With this flag, a lost runner is recorded as ended at once, and its processes are
+    /// killed when its host reconnects.
     pub force: bool,
 }
 
@@ -49,7 +52,7 @@ impl CommandHandler for Kill {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -69,17 +72,17 @@ impl CommandHandler for Kill {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let runners = self.selected(tx)?;
+        let runners = self.select_runners(tx)?;
         let ids: Vec<_> = runners.iter().map(|runner| runner.id).collect();
         for runner in runners {
-            self.stop(tx, runner);
+            self.stop_runner(tx, runner);
         }
         Ok(Success::stopping(ids))
     }
 }
 
 impl Kill {
-    fn selected(&self, tx: &Tx<'_>) -> Result<Vec<RunnerRecord>, Rejected> {
+    fn select_runners(&self, tx: &Tx<'_>) -> Result<Vec<RunnerRecord>, Rejected> {
         let state = tx.state();
         match &self.selector {
             Selector::All => {
@@ -89,20 +92,24 @@ impl Kill {
                 collect_killable(state, permitted)
             }
             Selector::Project(project) => {
-                known_project(state, project)?;
+                require_project(state, project)?;
                 let of_project = state.runners().filter(|runner| runner.project == *project);
                 collect_killable(state, of_project)
             }
             Selector::Runners(names) => {
                 if names.is_empty() {
-                    let message = "no runner is named";
-                    return Err(Rejected::bad_argument("runners", message, "name one, a project, or all"));
+                    let message = "no runner was specified";
+                    return Err(Rejected::bad_argument(
+                        "runners",
+                        message,
+                        "specify a runner, a project, or `all`",
+                    ));
                 }
                 let mut runners = BTreeMap::new();
                 for name in names {
                     let runner = resolve_runner(state, name)?;
                     if !is_killable(runner) {
-                        return Err(already_ended(runner));
+                        return Err(already_ended_error(runner));
                     }
                     runners.insert(runner.id, runner.clone());
                 }
@@ -111,15 +118,20 @@ impl Kill {
         }
     }
 
-    fn stop(&self, tx: &mut Tx<'_>, runner: RunnerRecord) {
-        if !tx.state().is_at(VERSION_6) {
+    fn stop_runner(&self, tx: &mut Tx<'_>, runner: RunnerRecord) {
+        if !tx.state().is_version_at_least(VERSION_6) {
             return version_5::kill(tx, runner, self.force);
         }
-        let end_as = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
-        // After a restore, a host that has not reported its runners yet may be running this one. `killed_in` records the current
-        // incarnation (a number that each restore raises), which makes that host stop the runner (rule P30).
-        let has_unlisted_hosts = tx.state().unlisted_hosts().len() > 0;
+        let end_as =
+            |state, reason: &str, settled| EpochEnd { state, exit: None, reason: reason.into(), settled };
+        // After the cluster is restored from a backup, a host is *unlisted* until it has reported its runners. Such a host might
+        // be running this runner without the cluster's knowledge. So while any host is unlisted, the kill is noted in the
+        // runner's `marks.killed_in`. A host that later reports the runner is then told to stop it (rule P30). The noted value is
+        // the cluster's current *incarnation*, a number that rises with each restore.
+        let has_unlisted_hosts = tx.state().hosts_without_runner_list().len() > 0;
         let killed_in = has_unlisted_hosts.then(|| tx.state().incarnation()).or(runner.marks.killed_in);
+        // The record after the kill. `want` is what the runner's host should do with it, and `stop_request_id` identifies the
+        // last request to stop or restart it.
         let killed = RunnerRecord {
             want: Want::Stop { force: self.force },
             restart_wanted: false,
@@ -128,16 +140,20 @@ impl Kill {
             ..runner.clone()
         };
         if !runner.is_live() {
-            // The runner was waiting for its last start's leftover processes to exit, and is now not restarted.
+            // The runner has ended, and was going to restart once its leftover processes had exited. Storing `killed` cancels
+            // that restart, because its `restart_wanted` is false. The counts of earlier restarts and the back-off are reset too.
             tx.put_runner(RunnerRecord { retry: killed.retry.clone().map(Retry::reset_counts), ..killed });
         } else if runner.state == RunnerState::Pending {
             let settled = true;
             end_epoch(tx, killed, end_as(RunnerState::Terminated, KILLED, settled));
         } else if runner.lost.is_some() && self.force {
-            // End the runner without proof. Its host is told to stop any remaining processes when it returns (rule P15).
+            // End the runner without proof that its processes are gone. When its host reconnects, the host is told to stop them
+            // (rule P15). `CLOSED_WHILE_LOST` is the end reason that means "killed with `--force` while lost".
             let settled = false;
             end_epoch(tx, killed, end_as(RunnerState::Failed, CLOSED_WHILE_LOST, settled));
         } else {
+            // The runner is on a host, which must stop it. Take only the marks from `killed`, because `ask_to_stop` makes the
+            // other changes itself.
             let runner = RunnerRecord { marks: killed.marks, ..runner };
             if has_unlisted_hosts {
                 // Store `killed_in` here, because `ask_to_stop` writes nothing if the runner was already stopping.
@@ -152,106 +168,118 @@ fn collect_killable<'a>(
     state: &State,
     runners: impl Iterator<Item = &'a RunnerRecord>,
 ) -> Result<Vec<RunnerRecord>, Rejected> {
-    let max = if state.is_at(VERSION_6) { KILLED_MAX } else { usize::MAX };
+    let runners_max = if state.is_version_at_least(VERSION_6) { KILLED_MAX } else { usize::MAX };
     let mut runners = runners.filter(|runner| is_killable(runner));
-    let killable: Vec<_> = runners.by_ref().take(max).collect();
+    let killable: Vec<_> = runners.by_ref().take(runners_max).collect();
     if runners.next().is_some() {
         let message = format!("one request kills at most {KILLED_MAX} runners");
-        let next = "kill the pending runners by id first, as the newest `stratavore kill` does";
-        return Err(Rejected::new(Code::TooMany, message, next));
+        // Pending runners have no host yet, so a kill ends them at once. Without them, the rest fit into one request.
+        let next_step = "reduce the number by killing the pending runners by id, in batches, then repeat this request; \
+                         the current release of `stratavore kill` does that automatically";
+        return Err(Rejected::new(Code::TooMany, message, next_step));
     }
     Ok(killable.into_iter().cloned().collect())
 }
 
-/// The runner has not ended, or only waits for its last start's processes to exit before it restarts.
+/// Whether the runner is live, or has ended but will restart once its leftover processes have exited.
 const fn is_killable(runner: &RunnerRecord) -> bool {
     runner.is_live() || runner.restart_wanted
 }
 
-fn already_ended(runner: &RunnerRecord) -> Rejected {
+fn already_ended_error(runner: &RunnerRecord) -> Rejected {
     let state = runner.shown_state().as_str();
     let message = format!("runner {} ({}) has ended already: it is {state}", runner.name, runner.id);
-    let next = format!("see how with `stratavore describe {}`", runner.id);
-    Rejected::new(Code::RunnerEnded, message, next).field("runners")
+    let next_step = format!("to see how it ended, run `stratavore describe {}`", runner.id);
+    Rejected::new(Code::RunnerEnded, message, next_step).with_field("runners")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::lab::Lab;
-    use crate::query::{DesiredWant, desired};
+    use crate::query::{RequiredHostAction, desired_set};
     use crate::{Command, EventKind, HostId, RunnerId, ShownState};
 
-    fn running() -> (Lab, HostId, RunnerId) {
+    fn lab_with_running_runner() -> (Lab, HostId, RunnerId) {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
-        lab.create_project("web", 3).unwrap();
-        let runner = lab.launch("web", 1)[0];
+        let (host_slots, quota, runner_count, report_number) = (4, 3, 1, 1);
+        let host = lab.add_connected_host("a", host_slots);
+        lab.create_project("web", quota).unwrap();
+        let runner = lab.launch("web", runner_count)[0];
         let epoch = lab.assign(runner, host).unwrap();
-        lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+        let observation = lab.build_observation(runner, epoch, report_number, RunnerState::Running);
+        lab.report(host, vec![observation]).unwrap();
         (lab, host, runner)
     }
 
     #[test]
-    fn a_pending_runner_ends_at_once_and_frees_its_quota_place() {
+    fn a_pending_runner_ends_at_once_and_frees_quota_for_the_next_runner() {
         let mut lab = Lab::new();
         lab.create_project("web", 1).unwrap();
         let runners = lab.launch("web", 2);
+        // The second argument of `lab.kill` is `force`.
         lab.kill(&runners[..1], false).unwrap();
         assert_eq!(lab.state.runner(runners[0]).unwrap().state, RunnerState::Terminated);
+        // `admitted` means that the runner counts against the quota, instead of waiting for room in it.
         assert!(lab.state.runner(runners[1]).unwrap().admitted);
     }
 
     #[test]
-    fn a_running_runner_is_asked_to_stop_and_force_escalates_once() {
-        let (mut lab, host, runner) = running();
+    fn a_running_runner_is_asked_to_stop_once_and_a_later_kill_does_not_undo_force() {
+        let (mut lab, host, runner) = lab_with_running_runner();
         lab.kill(&[runner], false).unwrap();
         lab.kill(&[runner], false).unwrap();
         assert_eq!(lab.events_of(EventKind::RunnerStopRequested), 1);
         lab.kill(&[runner], true).unwrap();
         lab.kill(&[runner], false).unwrap();
-        let want = DesiredWant::Stop { force: true, reason: "killed".into() };
-        assert_eq!(desired(&lab.state, host)[0].want, want);
+        let want = RequiredHostAction::Stop { force: true, reason: "killed".into() };
+        // `desired_set` lists what the host must do with each of its runners.
+        assert_eq!(desired_set(&lab.state, host)[0].want, want);
         assert_eq!(lab.state.runner(runner).unwrap().shown_state(), ShownState::Stopping);
     }
 
     #[test]
-    fn force_ends_a_lost_runner_but_its_host_must_still_confirm() {
-        let (mut lab, host, runner) = running();
+    fn force_ends_a_lost_runner_but_its_host_must_still_report_the_end() {
+        let (mut lab, host, runner) = lab_with_running_runner();
         let epoch = lab.state.runner(runner).unwrap().epoch.unwrap();
-        lab.unreachable(host).unwrap();
+        lab.mark_unreachable(host).unwrap();
         lab.kill(&[runner], true).unwrap();
         let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.state, record.settled), (RunnerState::Failed, false));
-        assert_eq!(desired(&lab.state, host)[0].want, DesiredWant::Gone);
+        // `Gone` tells the host to make sure that no process of the runner is left.
+        assert_eq!(desired_set(&lab.state, host)[0].want, RequiredHostAction::Gone);
         lab.reachable(host).unwrap();
-        lab.unreachable(host).unwrap();
-        assert_eq!(lab.state.runner(runner).unwrap().lost, None, "what has ended is not lost");
-        lab.report(host, vec![lab.observed(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
-        assert!(desired(&lab.state, host).is_empty());
+        lab.mark_unreachable(host).unwrap();
+        assert_eq!(
+            lab.state.runner(runner).unwrap().lost,
+            None,
+            "an ended runner must not be marked as lost again"
+        );
+        lab.report(host, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
+        assert!(desired_set(&lab.state, host).is_empty());
     }
 
     #[test]
-    fn selects_a_project_or_everything() {
-        let (mut lab, ..) = running();
+    fn a_kill_can_select_a_project_or_all_runners() {
+        let (mut lab, ..) = lab_with_running_runner();
         lab.create_project("other", 3).unwrap();
         lab.launch("other", 2);
         let kill = |selector| Command::Kill(Kill { selector, force: false });
-        lab.user(kill(Selector::Project("other".parse().unwrap()))).unwrap();
-        assert_eq!(lab.state.live_runners(), 1);
-        let refused = lab.user(kill(Selector::Project("nope".parse().unwrap()))).unwrap_err();
+        lab.apply_as_admin(kill(Selector::Project("other".parse().unwrap()))).unwrap();
+        assert_eq!(lab.state.live_runner_count(), 1);
+        let refused = lab.apply_as_admin(kill(Selector::Project("nope".parse().unwrap()))).unwrap_err();
         assert_eq!(refused.code, Code::ProjectNotFound);
-        lab.user(kill(Selector::All)).unwrap();
-        assert_eq!(lab.state.count(ShownState::Stopping), 1);
-        assert_eq!(lab.user(kill(Selector::Runners(vec![]))).unwrap_err().code, Code::BadArgument);
+        lab.apply_as_admin(kill(Selector::All)).unwrap();
+        assert_eq!(lab.state.runner_count_in(ShownState::Stopping), 1);
+        assert_eq!(lab.apply_as_admin(kill(Selector::Runners(vec![]))).unwrap_err().code, Code::BadArgument);
     }
 
     #[test]
-    fn naming_an_ended_or_unknown_runner_refuses_the_whole_kill() {
-        let (mut lab, _, runner) = running();
-        let dead = lab.launch("web", 1)[0];
-        lab.kill(&[dead], false).unwrap();
-        assert_eq!(lab.kill(&[runner, dead], false).unwrap_err().code, Code::RunnerEnded);
+    fn the_whole_kill_is_refused_if_it_names_an_ended_or_unknown_runner() {
+        let (mut lab, _, runner) = lab_with_running_runner();
+        let ended = lab.launch("web", 1)[0];
+        lab.kill(&[ended], false).unwrap();
+        assert_eq!(lab.kill(&[runner, ended], false).unwrap_err().code, Code::RunnerEnded);
         assert_eq!(lab.state.runner(runner).unwrap().shown_state(), ShownState::Running);
         let unknown = lab.fresh_runner_id();
         assert_eq!(lab.kill(&[unknown], false).unwrap_err().code, Code::RunnerNotFound);

@@ -1,32 +1,37 @@
-//! The replicated command `LabelHost`, behind `stratavore hosts label`.
+//! The replicated command `LabelHost`, which implements `stratavore hosts label`. Labels are `key=value` tags by which users
+//! select hosts for their runners (the commands that the cluster runs).
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::host::Labels;
 use crate::limits::check_labels;
 use crate::query::resolve_host;
 use crate::tx::Tx;
 
-/// Sets and removes labels of a host; runners already there stay.
+/// Sets and removes labels of a host. Runners that are already on the host stay there, even if they asked for a label that is now
+/// gone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LabelHost {
-    /// Name or id.
+    /// The host's name or id.
     pub host: String,
+    /// The labels to add or overwrite.
     pub set: Labels,
-    /// The keys to remove. A key that is also in `set` stays.
+    /// The keys to remove. A key that is also in `set` is set, not removed.
     pub remove: Vec<String>,
 }
 
 impl CommandHandler for LabelHost {
     const NAME: &'static str = "label_host";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is refused while the cluster's queue of events that await export is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
+    /// The cluster compares this hash to recognise a retry of the request.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -36,7 +41,8 @@ impl CommandHandler for LabelHost {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // Clone the row only this once: a cluster that publishes measurements as host labels sends this command very often.
+        // This command can be very frequent, because some users publish measurements as host labels. The host's record is
+        // therefore cloned only once, and then edited in place.
         let mut host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         let mut changed = false;
@@ -51,16 +57,17 @@ impl CommandHandler for LabelHost {
             }
             changed = true;
         }
+        // "set" is the name of the argument that an error message blames.
         check_labels("set", &host.labels)?;
         if changed {
-            tx.host_event(EventKind::HostLabeled, &host, &format_labels(&host.labels));
+            tx.emit_host_event(EventKind::HostLabeled, &host, &format_labels(&host.labels));
             tx.put_host(host);
         }
-        Ok(Success::host(id))
+        Ok(Success::with_host_id(id))
     }
 }
 
-/// Comma-separated `key=value` pairs.
+/// Formats the labels as comma-separated `key=value` pairs.
 fn format_labels(labels: &Labels) -> String {
     let mut text = String::with_capacity(labels.iter().map(|(key, value)| key.len() + value.len() + 2).sum());
     for (key, value) in labels {
@@ -79,29 +86,29 @@ mod tests {
     use crate::lab::Lab;
 
     #[test]
-    fn sets_and_removes() {
+    fn labels_are_set_and_removed() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
-        let label = |set: &[(&str, &str)], remove: &[&str]| {
+        let host = lab.add_connected_host("a", 4);
+        let label_command = |set: &[(&str, &str)], remove: &[&str]| {
             Command::LabelHost(LabelHost {
                 host: "a".into(),
                 set: set.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect(),
                 remove: remove.iter().map(|key| (*key).into()).collect(),
             })
         };
-        lab.user(label(&[("zone", "x"), ("gpu", "1")], &[])).unwrap();
-        lab.user(label(&[("zone", "y")], &["gpu"])).unwrap();
+        lab.apply_as_admin(label_command(&[("zone", "x"), ("gpu", "1")], &[])).unwrap();
+        lab.apply_as_admin(label_command(&[("zone", "y")], &["gpu"])).unwrap();
         let labels = &lab.state.host(host).unwrap().labels;
         assert_eq!(*labels, Labels::from([("zone".into(), "y".into())]));
-        assert!(lab.user(label(&[("bad key", "y")], &[])).is_err());
-        // A label that is both set and removed in one command stays; nothing changes, so there is no event.
-        let label_events = |lab: &Lab| {
+        assert!(lab.apply_as_admin(label_command(&[("bad key", "y")], &[])).is_err());
+        // `zone` is both set and removed, so it stays. `gpu` is already gone. Nothing changes, so there is no event.
+        let count_label_events = |lab: &Lab| {
             lab.changes.events().iter().filter(|event| event.kind == EventKind::HostLabeled).count()
         };
-        let before = label_events(&lab);
-        lab.user(label(&[("zone", "y")], &["zone", "gpu"])).unwrap();
-        assert_eq!((lab.state.host(host).unwrap().labels.len(), label_events(&lab)), (1, before));
-        lab.user(label(&[], &["zone"])).unwrap();
-        assert_eq!((lab.state.host(host).unwrap().labels.len(), label_events(&lab)), (0, before + 1));
+        let before = count_label_events(&lab);
+        lab.apply_as_admin(label_command(&[("zone", "y")], &["zone", "gpu"])).unwrap();
+        assert_eq!((lab.state.host(host).unwrap().labels.len(), count_label_events(&lab)), (1, before));
+        lab.apply_as_admin(label_command(&[], &["zone"])).unwrap();
+        assert_eq!((lab.state.host(host).unwrap().labels.len(), count_label_events(&lab)), (0, before + 1));
     }
 }

@@ -1,11 +1,16 @@
-//! The replicated command `LeaseBounded` records that all runners of a host have their normal deadlines (rule P13 in docs/protocol.md).
-//! A deadline is the time at which a runner is stopped if its host has lost contact with the cluster. The leader proposes the command when
-//! a lease renewal confirms the deadlines. That is needed in two cases: the host was the cluster's only one and had no deadlines, or
-//! cluster maintenance has extended them. Extending is also called widening, and returning to the normal length narrowing or lowering.
+//! The replicated command `LeaseBounded` records that the deadlines of a host's runners are *normal*: none is missing and none is
+//! extended (rule P13 in docs/protocol.md). A *runner* is a command that the cluster runs. Its *deadline* is the time at which it
+//! is stopped if its host has lost contact with the cluster. A host keeps in contact by renewing its *lease*, and the leader
+//! answers each renewal with a *grant*. The lease is *bounded* if the host's runners have deadlines.
 //!
-//! A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere. A host epoch is the
-//! period from a host's admission until it reboots or is fenced. A shim is the process on a host that supervises one runner and kills it
-//! at its deadline.
+//! The leader proposes the command when a renewal confirms that the deadlines are normal again. That is needed in two cases:
+//!
+//! - The host was the cluster's only one. It then had no deadlines, because its runners could not have started anywhere else.
+//! - The deadlines were extended for *maintenance*, an announced period in which the cluster's Raft nodes might be down.
+//!
+//! A *fence* is the leader's declaration that runners on a silent host are dead, so that they can start elsewhere. A *host epoch*
+//! is the period from a host's admission until it reboots or is fenced. A *shim* is the process on a host that supervises one
+//! runner and kills it at its deadline.
 
 use super::host_unreachable::host_with_epoch;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
@@ -15,13 +20,14 @@ use crate::id::{Epoch, HostId};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Allows the host to be fenced and, outside maintenance, drops the extension that a fence would have to wait for.
+/// Marks the host's lease as bounded, which allows the host to be fenced. Outside maintenance it also clears the recorded
+/// extension of the host's deadlines, so that a fence no longer has to wait out that extra time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseBounded {
     pub host: HostId,
     pub host_epoch: Epoch,
-    /// The log index at which maintenance was last set, or 0. It is [`crate::query::GrantTerms::maintenance`] at the time of the grant
-    /// that the confirming renewal answers.
+    /// Identifies the latest maintenance that the host knew of when it confirmed its deadlines. It is the Raft index at which
+    /// that maintenance was set, or 0 for none, and is copied from the grant ([`crate::query::GrantTerms::maintenance_index`]).
     pub maintenance: u64,
 }
 
@@ -33,23 +39,28 @@ impl CommandHandler for LeaseBounded {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = host_with_epoch(tx, self.host, self.host_epoch)?;
         if host.lease.bound == LeaseBound::Unbounded {
-            let message = format!("host {} is the only one, its lease is unbounded", host.name);
+            let message = format!("host {} is the cluster's only host, so its lease is unbounded", host.name);
             return Err(Rejected::new(Code::LeaseUnbounded, message, "let a second host join first"));
         }
-        // A confirmation from before the latest maintenance is void, since the deadlines may have been extended again.
-        let newest = tx.state().cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
-        if newest != self.maintenance {
-            let message =
-                format!("entry {newest} set maintenance after host {} confirmed its deadlines", host.name);
-            return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
+        // A confirmation from before the latest maintenance is void, since the deadlines might have been extended again.
+        let maintenance_index =
+            tx.state().cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
+        if maintenance_index != self.maintenance {
+            let message = format!(
+                "maintenance was set (index {maintenance_index}) after host {} confirmed its deadlines",
+                host.name
+            );
+            // Here `Code::Fenced` only means that the command is out of date. No host is fenced.
+            return Err(Rejected::new(Code::Fenced, message, "the leader retries automatically"));
         }
         // While maintenance lasts the host keeps getting extended leases, so the extension stays.
         let extension_ms =
             tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
+        // `widened_ms` is the longest extension that the host might still be using.
         let widened_ms = if extension_ms > 0 { host.lease.widened_ms.max(extension_ms) } else { 0 };
         let lease = HostLease { bound: LeaseBound::Bounded, widened_ms, ..host.lease };
         if lease != host.lease {
-            tx.host_event(EventKind::HostLeaseBounded, &host, "");
+            tx.emit_host_event(EventKind::HostLeaseBounded, &host, "");
             tx.put_host(HostRecord { lease, ..host });
         }
         Ok(Success::done(Reply::Host(self.host)))
@@ -61,14 +72,14 @@ mod tests {
     use super::*;
     use crate::OnDisconnect::{Keep, Stop};
     use crate::command::RemoveHost;
-    use crate::lab::{HOLD_WAITED, Lab};
+    use crate::lab::{HOLD_EXPIRED_MS, Lab};
     use crate::query::grant_terms;
     use crate::{Command, OnDisconnect};
 
-    /// For `Lab::placed`: the runner is also reported as running.
+    /// For `Lab::place_runner`: the runner is also reported as running.
     const RUNNING: bool = true;
 
-    fn bound(lab: &Lab, host: HostId) -> LeaseBound {
+    fn lease_bound(lab: &Lab, host: HostId) -> LeaseBound {
         lab.state.host(host).unwrap().lease.bound
     }
 
@@ -80,25 +91,40 @@ mod tests {
     fn p13_the_only_host_is_unbounded_until_its_shims_hold_deadlines() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let first = lab.host("a", 4);
-        let (runner, _) = lab.placed(first, Stop, RUNNING);
-        assert_eq!((bound(&lab, first), policy(&lab, runner)), (LeaseBound::Unbounded, Keep));
+        let first = lab.add_connected_host("a", 4);
+        let (runner, _) = lab.place_runner(first, Stop, RUNNING);
+        // The policy `Stop` asks for the runner to be stopped if its host loses contact. Without a deadline, it acts as `Keep`.
+        assert_eq!((lease_bound(&lab, first), policy(&lab, runner)), (LeaseBound::Unbounded, Keep));
+        // The fence is refused however long the host has been silent. The second argument is that time, in ms.
         assert_eq!(lab.fence(first, u64::MAX, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
-        assert_eq!(lab.lease_bounded(first).unwrap_err().code, Code::LeaseUnbounded);
-        let second = lab.host("b", 4);
-        assert_eq!((bound(&lab, first), bound(&lab, second)), (LeaseBound::Bounding, LeaseBound::Bounded));
-        assert!(grant_terms(&lab.state, first).unwrap().lower);
+        // `confirm_normal_deadlines` applies `LeaseBounded`.
+        assert_eq!(lab.confirm_normal_deadlines(first).unwrap_err().code, Code::LeaseUnbounded);
+        let second = lab.add_connected_host("b", 4);
+        // `Bounding` means that the host has yet to confirm its deadlines.
+        assert_eq!(
+            (lease_bound(&lab, first), lease_bound(&lab, second)),
+            (LeaseBound::Bounding, LeaseBound::Bounded)
+        );
+        // Until then, its grants tell it to give its runners normal deadlines.
+        assert!(grant_terms(&lab.state, first).unwrap().must_shorten_deadlines);
         assert_eq!(lab.fence(first, u64::MAX, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         // Reconnecting does not confirm the deadlines.
         let epoch = lab.state.runner(runner).unwrap().epoch.unwrap();
-        lab.connect(first, "boot-a", 2, vec![lab.observed(runner, epoch, 1, crate::RunnerState::Running)]);
-        assert_eq!(bound(&lab, first), LeaseBound::Bounding);
-        lab.lease_bounded(first).unwrap();
-        lab.lease_bounded(first).unwrap();
+        lab.connect(
+            first,
+            "boot-a",
+            2,
+            vec![lab.build_observation(runner, epoch, 1, crate::RunnerState::Running)],
+        );
+        assert_eq!(lease_bound(&lab, first), LeaseBound::Bounding);
+        // Repeating the command records no second event.
+        lab.confirm_normal_deadlines(first).unwrap();
+        lab.confirm_normal_deadlines(first).unwrap();
         assert_eq!(lab.events_of(EventKind::HostLeaseBounded), 1);
-        assert!(!grant_terms(&lab.state, first).unwrap().lower);
+        assert!(!grant_terms(&lab.state, first).unwrap().must_shorten_deadlines);
         assert_eq!(policy(&lab, runner), Stop);
-        lab.fence(first, HOLD_WAITED, &[runner]).unwrap();
+        // `HOLD_EXPIRED_MS` is how long a host must be silent before a default deadline has certainly passed.
+        lab.fence(first, HOLD_EXPIRED_MS, &[runner]).unwrap();
         assert_eq!(grant_terms(&lab.state, first), None);
     }
 
@@ -107,31 +133,34 @@ mod tests {
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
         // Confirm the deadlines of the first host, which had none while it was alone.
-        lab.lease_bounded(a).unwrap();
-        assert_eq!(bound(&lab, a), LeaseBound::Bounded);
-        lab.user(Command::RemoveHost(RemoveHost { host: "b".into(), force: false })).unwrap();
-        assert_eq!(bound(&lab, a), LeaseBound::Unbounded);
+        lab.confirm_normal_deadlines(a).unwrap();
+        assert_eq!(lease_bound(&lab, a), LeaseBound::Bounded);
+        lab.apply_as_admin(Command::RemoveHost(RemoveHost { host: "b".into(), force: false })).unwrap();
+        assert_eq!(lease_bound(&lab, a), LeaseBound::Unbounded);
     }
 
     #[test]
-    fn p13_a_fenced_host_that_is_alone_keeps_the_deadlines_that_the_fence_counts_on() {
+    fn p13_a_fenced_host_stays_bounded_when_it_becomes_the_only_host() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
-        let (one, _) = lab.placed(a, Stop, RUNNING);
-        let (other, _) = lab.placed(a, Stop, RUNNING);
-        lab.fence(a, HOLD_WAITED, &[one]).unwrap();
-        lab.user(Command::RemoveHost(RemoveHost { host: "b".into(), force: true })).unwrap();
-        lab.fence(a, HOLD_WAITED, &[other]).unwrap();
+        let (first_runner, _) = lab.place_runner(a, Stop, RUNNING);
+        let (second_runner, _) = lab.place_runner(a, Stop, RUNNING);
+        // A fence declares only the listed runners dead. The others need a later fence.
+        lab.fence(a, HOLD_EXPIRED_MS, &[first_runner]).unwrap();
+        lab.apply_as_admin(Command::RemoveHost(RemoveHost { host: "b".into(), force: true })).unwrap();
+        // This fence would be refused if the lease had become unbounded.
+        lab.fence(a, HOLD_EXPIRED_MS, &[second_runner]).unwrap();
     }
 
     #[test]
-    fn p3_only_the_present_host_epoch_is_bounded() {
+    fn p3_the_command_is_refused_for_an_earlier_host_epoch() {
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
         let host_epoch = lab.state.host(a).unwrap().host_epoch.unwrap();
+        // Connecting with a new boot id begins a new host epoch.
         lab.connect(a, "boot-a2", 2, vec![]);
         let old = Command::LeaseBounded(LeaseBounded { host: a, host_epoch, maintenance: 0 });
-        assert_eq!(lab.system(old).unwrap_err().code, Code::Fenced);
+        assert_eq!(lab.apply_as_system(old).unwrap_err().code, Code::Fenced);
     }
 }

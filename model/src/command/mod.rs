@@ -1,12 +1,13 @@
-//! The commands, which are the only way to change the replicated state. Each has its own file, and implements [`CommandHandler`] there. Its
-//! encoding in the Raft log is in `raft/src/record/commands.rs`.
+//! The commands, which are the only way to change the replicated state. Each command has its own file, and implements
+//! [`CommandHandler`] there. The commands' encoding in the Raft log is in `raft/src/record/commands.rs`.
 //!
-//! This file uses three terms:
+//! This file uses these terms:
+//! - A *node* is a member of the Raft cluster. A *runner* is one program that the cluster runs on a machine, its *host*.
 //! - The *cluster version* determines which commands exist and what they do. An operator raises it after upgrading all nodes.
 //! - A *dedup row* holds a recent request id with its reply, so that a retried request takes effect only once.
 //! - The *audit chain* is the event log. Each event is hashed together with the previous one, which makes tampering detectable.
 
-// The `commands!` macro does not declare these, because rustfmt would then not find their files.
+// The `commands!` macro does not declare these modules, because rustfmt would then not find their files.
 mod add_channel;
 mod add_policy;
 mod admit_device;
@@ -93,22 +94,23 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::canonical;
-use crate::dedup::{RUNNERS_KEPT, StoredReply};
+use crate::dedup::{STORED_RUNNER_IDS_MAX, StoredReply};
 use crate::entry::Entry;
 use crate::id::{HostId, ProjectName, RunnerId, TokenId};
 use crate::identity::Actor;
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// What every command implements. The behaviour of a released command must never change, since nodes replay old entries (rule P22 in
-/// docs/protocol.md).
+/// What every command implements. The behaviour of a released command must never change, since nodes replay old entries (rule
+/// P22 in docs/protocol.md).
 pub(crate) trait CommandHandler {
     /// The command's name in logs, metrics and the audit chain.
     const NAME: &'static str;
     const ALLOWED_SENDERS: Senders;
-    /// The first cluster version in which it may be applied (rule P22).
+    /// The lowest cluster version that allows the command (rule P22).
     const MIN_CLUSTER_VERSION: u32 = FIRST_RELEASE;
-    /// Whether this is a decision of the leader that is valid only in the Raft term in which it was made (rule P7).
+    /// Whether the command is a decision of the leader, and therefore valid only in the Raft term in which it was made (rule
+    /// P7).
     const NEEDS_TERM: bool = false;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::Never;
 
@@ -116,35 +118,41 @@ pub(crate) trait CommandHandler {
         Self::ALLOWED_SENDERS.includes(actor)
     }
 
-    /// For a command that users send with a request id, the [`hash`] of the content that a retry must repeat (rule P25). It leaves out ids
-    /// that the receiving node generates, since they differ in each attempt.
+    /// For a command that users send with a request id, the [`hash_payload`] of its content. A retry with the same request id
+    /// must have the same hash (rule P25). The hash leaves out ids that the receiving node generates, since those differ in
+    /// each attempt.
     fn payload_hash(&self) -> Option<[u8; 32]> {
         None
     }
 
-    /// The project to name in the audit event if the command emits no event of its own, as when it is refused.
+    /// The project that the command concerns. For some commands, the sender's role is checked in this project.
+    ///
+    /// If a user's command emits no event, for example because it is refused, an event is added to record the request in the
+    /// audit chain. That event names this project.
     fn project(&self) -> Option<&ProjectName> {
         None
     }
 
-    /// Writes the command's arguments for the audit chain, if users can send it. It must not write secrets. It also leaves out
-    /// cryptographic keys, which mean nothing to a reader.
+    /// Writes the command's arguments for the audit chain. Commands that users can send override this method. Secrets must not
+    /// be written. Public keys are left out too, because they mean nothing to a person who reads the events.
     fn audit_arguments(&self, _: &mut Arguments) {}
 
     /// Carries out the command. `tx` reads the state and collects the changes and events.
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult;
 }
 
-/// Who may send a command.
+/// Who is allowed to send a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Senders {
     /// Users, and the cluster itself.
     Users,
     /// Only the cluster itself, usually a background task of the leader.
     System,
-    /// Nodes, for example on behalf of a caller that is not registered yet, and the cluster itself.
+    /// Nodes, and the cluster itself. For example, a node sends such a command on behalf of a client that is just joining the
+    /// cluster, and so cannot be a sender itself.
     Nodes,
-    /// The command overrides [`CommandHandler::is_allowed_for`], for example so that a host can report only about itself (rule P18).
+    /// The command overrides [`CommandHandler::is_allowed_for`], for example so that a host can report only about itself (rule
+    /// P18).
     Custom,
 }
 
@@ -159,20 +167,21 @@ impl Senders {
     }
 }
 
-/// When a command is refused because too many events await export to Postgres or RabbitMQ (rule P26).
+/// Says when a command is refused because of the *backlog*: the events that still await export to Postgres or RabbitMQ (rule
+/// P26).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BacklogRefusal {
-    /// Never. This is for commands that end runners, carry hosts' reports or help to repair the cluster.
+    /// Never. This is for commands that stop runners, report what happened on a host, or help to repair the cluster.
     Never,
-    /// When the backlog of events is full. This is for new requests other than starts.
+    /// When the backlog is full. This is for new requests that do not start runners.
     WhenFull,
-    /// When the backlog is three quarters full if a user sends it, and otherwise when it is full. This is for starts, which cause events
-    /// for as long as the runner runs.
+    /// A user's command is refused when the backlog is three quarters full, and any other sender's when it is full. This is for
+    /// commands that start runners, because a runner causes events for as long as it runs.
     WhenNearlyFull,
 }
 
-/// The type in a command's variant: the command itself, or a `Box` of it.
-macro_rules! content {
+/// The type that a variant of [`Command`] holds: the command itself, or a `Box` of it.
+macro_rules! variant_type {
     ($name:ident) => { $name };
     ($name:ident $pointer:ident) => { $pointer<$name> };
 }
@@ -185,16 +194,17 @@ macro_rules! commands {
         /// Everything that can change replicated state.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Command {
-            $($name(content!($name $($pointer)?)),)*
-            /// Many proposals in one entry, each with its own actor and reply; a refused one does not affect the others. Not nested.
+            $($name(variant_type!($name $($pointer)?)),)*
+            /// Several commands in one Raft entry, each with its own sender and reply. A refused command does not affect the
+            /// others. Batches cannot be nested.
             Batch(Vec<Entry>),
         }
 
         impl Command {
-            /// The name of each command, which is its verb in the audit.
+            /// The names of all commands, as they appear in the audit chain.
             pub const NAMES: &'static [&'static str] = &[$($name::NAME,)*];
 
-            /// Its name in logs and metrics.
+            /// The command's name in logs and metrics.
             #[must_use]
             pub const fn name(&self) -> &'static str {
                 match self {
@@ -203,7 +213,7 @@ macro_rules! commands {
                 }
             }
 
-            /// The first cluster version in which the command may be applied.
+            /// The cluster version since which the command is allowed: its `MIN_CLUSTER_VERSION`.
             #[must_use]
             pub const fn since(&self) -> u32 {
                 match self {
@@ -229,7 +239,7 @@ macro_rules! commands {
             pub(crate) fn is_allowed_for(&self, actor: &Actor) -> bool {
                 match self {
                     $(Self::$name(command) => command.is_allowed_for(actor),)*
-                    // A batch itself is never authorized, only each of its entries. So a nested batch is refused.
+                    // Each command in a batch is authorized separately, so this arm only serves to refuse a nested batch.
                     Self::Batch(_) => false,
                 }
             }
@@ -258,7 +268,7 @@ macro_rules! commands {
             pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
                 match self {
                     $(Self::$name(command) => command.apply(tx),)*
-                    Self::Batch(_) => Err(Rejected::new(Code::NotAllowed, "a batch holds no batch", "")),
+                    Self::Batch(_) => Err(Rejected::new(Code::NotAllowed, "batches cannot be nested", "")),
                 }
             }
         }
@@ -313,6 +323,7 @@ commands! {
     trim::Trim,
     reset_clock::ResetClock,
     fence_host::FenceHost,
+    // Records that a host's runners have their normal deadlines, at which they stop if the host loses contact with the cluster.
     lease_bounded::LeaseBounded,
     confirm_reboot::ConfirmReboot,
     stop_waiting_for_host::StopWaitingForHost,
@@ -323,12 +334,14 @@ commands! {
     finalize::Finalize,
     set_maintenance::SetMaintenance,
     reserve_node::ReserveNode,
+    // After a restore, revokes the public keys that had been revoked since the backup was made.
     cut_keys::CutKeys,
     adopt_runner::AdoptRunner,
     note_node::NoteNode,
     note_history::NoteHistory,
     drop_history::DropHistory,
     change_ca::ChangeCa,
+    // After a restore, records a host that the cluster no longer knows, because it joined after the backup was made.
     note_forgotten::NoteForgotten,
     set_secret::SetSecret,
     charge_usage::ChargeUsage,
@@ -337,6 +350,7 @@ commands! {
     renew_budgets::RenewBudgets,
     set_prices::SetPrices,
     trim_spending::TrimSpending,
+    // Records that the session store, which holds the conversations and files of coding agents, is in use.
     open_store::OpenStore,
     join_session::JoinSession,
     note_sessions::NoteSessions,
@@ -361,23 +375,23 @@ pub use redeem_token::Joiner;
 pub use report::{OBSERVATIONS_MAX, Observation};
 pub use reserve_node::RESERVED_MAX;
 pub(crate) use reserve_node::is_reserved;
-pub use trim::{ENDED_KEPT, EventRetention};
+pub use trim::{EventRetention, SETTLED_RUNNERS_MAX};
 
-/// The newest cluster version that this program applies (rule P22).
+/// The newest cluster version that this program supports (rule P22).
 pub const NEWEST_CLUSTER_VERSION: u32 = 6;
 
-/// The cluster version of the first release: nothing older was ever stored.
+/// The cluster version of Stratavore's first release. No released program has used a lower version.
 pub const FIRST_RELEASE: u32 = 5;
 
-/// The cluster version that fixes bugs of the first release. Until an operator raises a cluster to it, commands keep their old behaviour,
-/// so that nodes of both releases apply entries identically.
+/// The cluster version that fixes bugs of the first release. Until an operator raises a cluster to this version, commands keep
+/// their old behaviour, so that nodes that still run the first release apply entries in the same way as upgraded nodes.
 pub const VERSION_6: u32 = 6;
 
-/// The most entries per batch, so that the rows of one log entry make a database write of moderate size.
+/// The maximum number of commands in a batch. The changes of a batch go into one database write, which must not get too large.
 pub const BATCH_MAX: usize = 1024;
 
 /// The hash of a command's name and payload (rule P25). It is always `Some`, so that `payload_hash` can return it directly.
-pub(crate) fn hash<C: CommandHandler>(payload: &impl Serialize) -> Option<[u8; 32]> {
+pub(crate) fn hash_payload<C: CommandHandler>(payload: &impl Serialize) -> Option<[u8; 32]> {
     Some(canonical::hash(&(C::NAME, payload)))
 }
 
@@ -391,28 +405,29 @@ pub(crate) struct Success {
 pub(crate) type CommandResult = Result<Success, Rejected>;
 
 impl Success {
-    /// A success for which a retry gets a plain `Done`. Commands that have no request id use it with any reply.
+    /// A success that is remembered as a plain `Done`, whatever `reply` is. Commands without a request id use this too, since
+    /// their replies are never looked up for a retry.
     pub(crate) const fn done(reply: Reply) -> Self {
         Self { reply, stored: StoredReply::Done }
     }
 
-    pub(crate) fn project(name: ProjectName) -> Self {
+    pub(crate) fn with_project_name(name: ProjectName) -> Self {
         Self { reply: Reply::Project(name.clone()), stored: StoredReply::Project(name) }
     }
 
-    pub(crate) const fn host(id: HostId) -> Self {
+    pub(crate) const fn with_host_id(id: HostId) -> Self {
         Self { reply: Reply::Host(id), stored: StoredReply::Host(id) }
     }
 
-    pub(crate) const fn token(id: TokenId) -> Self {
+    pub(crate) const fn with_token_or_device_id(id: TokenId) -> Self {
         Self { reply: Reply::Token(id), stored: StoredReply::Token(id) }
     }
 
-    /// `queued` is the reason why the new runners wait, or empty if they can start.
-    pub(crate) fn launched(runners: Vec<RunnerId>, queued: String) -> Self {
+    /// `queue_reason` says why the new runners wait. It is empty if they can start.
+    pub(crate) fn launched(runners: Vec<RunnerId>, queue_reason: String) -> Self {
         let (kept, count) = ids_to_store(&runners);
-        let stored = StoredReply::Launched { runners: kept, count, queued: queued.clone() };
-        Self { reply: Reply::Launched { runners, queued }, stored }
+        let stored = StoredReply::Launched { runners: kept, count, queued: queue_reason.clone() };
+        Self { reply: Reply::Launched { runners, queued: queue_reason }, stored }
     }
 
     pub(crate) fn stopping(runners: Vec<RunnerId>) -> Self {
@@ -421,9 +436,9 @@ impl Success {
     }
 }
 
-/// The ids that a dedup row keeps, and the number of all runners. If there are too many runners, the row keeps only that number.
+/// Returns the runner ids to store in a dedup row, and the number of runners. If there are too many runners, no ids are stored.
 fn ids_to_store(runners: &[RunnerId]) -> (Vec<RunnerId>, u32) {
     let count = u32::try_from(runners.len()).unwrap_or(u32::MAX);
-    let kept = if runners.len() <= RUNNERS_KEPT { runners.to_vec() } else { Vec::new() };
+    let kept = if runners.len() <= STORED_RUNNER_IDS_MAX { runners.to_vec() } else { Vec::new() };
     (kept, count)
 }

@@ -1,5 +1,8 @@
-//! The replicated command `MoveSession`, behind `stratavore move`. It stops a session's runner so that the same runner starts again on
-//! another host.
+//! The replicated command `MoveSession`, which implements `stratavore move`.
+//!
+//! A *session* is a conversation with a coding agent. It runs in a *runner*, a command that the cluster runs on a host. That
+//! runner is the session's *owner*. A move stops the runner, and the cluster then starts it again, with the same id, on another
+//! host.
 
 use std::sync::Arc;
 
@@ -7,31 +10,35 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::event::EventKind;
 use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::Want;
-use crate::session::{known_session, owner};
+use crate::session::{owner, require_session};
 use crate::tx::Tx;
 
-/// Moves a live session to `host`.
+/// Moves a running session to `host`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct MoveSession {
     pub session: Uuid,
-    /// Name or id.
+    /// The name or id of the host to move to.
     pub host: String,
 }
 
 impl CommandHandler for MoveSession {
     const NAME: &'static str = "move_session";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is refused until the cluster has been upgraded to version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    // The command is also refused when too many of the cluster's events still wait for export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -41,36 +48,40 @@ impl CommandHandler for MoveSession {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
-        let mut session = known_session(state, self.session)?.clone();
+        let mut session = require_session(state, self.session)?.clone();
         let host = resolve_host(state, &self.host)?;
-        // A lost session may still run on its silent host. The check then fails with an error that says so.
+        // A session is lost if its host does not answer. It might still be running there, so it must not start elsewhere.
+        // `check_no_owner` returns the error that explains this.
         if session.shown_state(state) == "lost" {
             session.check_no_owner(state)?;
         }
-        // The owner is the runner that runs the session. It must be meant to keep running, or to start again.
-        let owner = session.owner(state).filter(|owner| owner.want == Want::Run || owner.restart_wanted);
+        // The session can move only if the cluster wants its owner to keep running or to restart.
+        let owner =
+            session.owning_runner(state).filter(|owner| owner.want == Want::Run || owner.restart_wanted);
         let Some(mut runner) = owner.cloned() else {
-            let next = format!("stratavore resume {} --host {}", session.name, host.name);
+            let advice = format!("stratavore resume {} --host {}", session.name, host.name);
             return Err(Rejected::new(
                 Code::RunnerEnded,
                 format!("session {} is not running", session.name),
-                next,
+                advice,
             ));
         };
+        // The session is already on the requested host, and is not being stopped.
         if runner.host == Some(host.id) && runner.want == Want::Run {
             return Ok(Success::done(Reply::Done));
         }
-        owner::check_fits(state, &session, &runner.spec, host)?;
+        owner::check_fits_on_host(state, &session, &runner.spec, host)?;
         session.requested_host = Some(host.id);
-        // A pinned runner may run on one host only, so the pin moves too.
+        // A pinned runner is restricted to one host, so it must be pinned to the new host instead.
         if runner.pinned.is_some() {
             runner.pinned = session.requested_host;
             Arc::make_mut(&mut runner.spec).host = host.name.to_string();
             session.spec = Arc::clone(&runner.spec);
             tx.put_runner(runner.clone());
         }
-        tx.session_event(EventKind::SessionMoved, &session);
+        tx.emit_session_event(EventKind::SessionMoved, &session);
         tx.put(session.into());
+        // A runner that is not on any host at the moment does not need to be stopped.
         if runner.state.is_placed() {
             let force = false;
             ask_to_stop(tx, runner, force, AfterStop::Move);

@@ -1,24 +1,25 @@
-//! The replicated command `NoteDelivery` records how far the leader has delivered the event log to a notification channel. A channel is one
-//! person's way of being notified, such as a webhook or an e-mail address.
+//! The replicated command `NoteDelivery` records the progress of a notification channel. A *channel* is one person's way of being
+//! notified, such as a webhook or an e-mail address. The Raft leader reads the cluster's event log in order, and sends each
+//! channel messages about the events that concern it. A [`Cursor`] is a position in the event log.
 
 use crate::channel::{Cursor, Failure};
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// Records a channel's progress. This emits no event, because that event would have to be delivered in turn. It is safe to apply
-/// twice.
+/// Records a channel's progress. The command emits no event, because such an event would itself have to be delivered. Applying
+/// the command twice is harmless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteDelivery {
     /// The channel's id.
     pub channel: String,
-    /// The position in the event log up to which everything is delivered or skipped.
+    /// The position up to which all events have been delivered or skipped.
     pub done: Cursor,
-    /// Where the message that is being sent ends, if there is one.
+    /// If a message is being sent, the position up to which that message covers the events.
     pub sending: Option<Cursor>,
-    /// Whether the cursor moved to `done` because a message was delivered, rather than because events were skipped.
+    /// True if the channel advanced because a message was delivered, and false if events were only skipped.
     pub delivered: bool,
-    /// Why the last attempt failed, or empty if it did not fail.
+    /// Why the last attempt to send failed, or empty if it did not fail.
     pub failure: String,
 }
 
@@ -26,20 +27,22 @@ impl CommandHandler for NoteDelivery {
     const NAME: &'static str = "note_delivery";
     const ALLOWED_SENDERS: Senders = Senders::System;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    /// The command is valid only in the Raft term in which the leader proposed it.
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // The command is ignored if the channel was removed, or has already advanced further.
+        // The command is ignored if the channel was removed, or has already advanced beyond the position in this command.
         if let Some(mut row) =
             tx.state().channel(&self.channel).filter(|row| row.progress.done <= self.done).cloned()
         {
             let progress = &mut row.progress;
             if self.delivered && progress.done < self.done {
+                // Unlike the flag `self.delivered`, this field counts the delivered messages.
                 progress.delivered = progress.delivered.saturating_add(1);
                 progress.delivered_at = Some(tx.now());
             }
             (progress.done, progress.sending) = (self.done, self.sending);
-            progress.failure = Failure::after(progress.failure.as_ref(), &self.failure, tx.now());
+            progress.failure = Failure::after_attempt(progress.failure.as_ref(), &self.failure, tx.now());
             tx.put(row.into());
         }
         Ok(Success::done(Reply::Done))

@@ -1,6 +1,6 @@
-//! The replicated command `NoteForgotten` records a forgotten host: one that joined after the backup from which the cluster was restored
-//! (rule P30 in docs/protocol.md). A node proposes it when an unknown host presents a certificate of this cluster. A key is identified by
-//! the hash of its SubjectPublicKeyInfo (`spki`).
+//! The replicated command `NoteForgotten` records a *forgotten host*. When a cluster is restored from a backup, it no longer
+//! knows the hosts that joined after the backup was made (rule P30 in docs/protocol.md). A node proposes the command when an
+//! unknown host presents a certificate of this cluster.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -11,39 +11,47 @@ use crate::lease::update_sole_host_lease;
 use crate::reply::{Rejected, Reply};
 use crate::tx::Tx;
 
-/// Records the host without admitting it. The host may still be running runners from before the restore. So no such runner is placed
-/// until the host has joined again and sent its list of runners.
+/// Records the host, but does not allow it to connect. The host might still be running *runners* (commands that the cluster has
+/// started), and those must not be started a second time. So the cluster assigns no runner from before the restore to any host
+/// until this host has joined again and sent its list of runners.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteForgotten {
     /// The host's id, from its certificate.
     pub host: HostId,
+    /// The hash of the public key (SubjectPublicKeyInfo) in the host's certificate.
     pub spki: SpkiHash,
 }
 
 impl CommandHandler for NoteForgotten {
     const NAME: &'static str = "note_forgotten";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
+    // Nodes of the previous release do not know this command, so it is refused until the cluster's upgrade is complete.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // The proposing node may have lagged behind, so check again that the host is unknown and that another one may be recorded.
-        if !tx.state().has_forgotten(self.host, &self.spki) {
+        // The proposing node's state might have been out of date. Check again that the host is unknown, and that the limits on
+        // the number of hosts are not reached.
+        if !tx.state().should_record_as_forgotten(self.host, &self.spki) {
             return Ok(Success::done(Reply::Done));
         }
-        let name = free_name(tx, self.host).map_err(|error| Rejected::bad_name("host", &error))?;
-        let ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
-        let host = HostRecord::new(self.host, name, self.spki, ttl_ms, tx.now());
-        tx.host_event(EventKind::SystemAlert, &host, "this host joined in history that is lost");
+        let name = unused_name(tx, self.host).map_err(|error| Rejected::bad_name("host", &error))?;
+        // A host's *lease* is how long it counts as present after the cluster last heard from it.
+        let lease_ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
+        let host = HostRecord::new(self.host, name, self.spki, lease_ttl_ms, tx.now());
+        // The alert means that the host joined after the backup was made, so the restore has lost the record of the join.
+        tx.emit_host_event(EventKind::SystemAlert, &host, "this host joined in history that is lost");
         // `unlisted` means that the cluster waits for the host's list of runners.
         tx.put_host(HostRecord { unlisted: true, ..host });
-        // A cluster's only host needs no lease deadlines, and this may be the second host (rule P13).
+        // A cluster's only host has an unlimited lease. With two or more hosts, leases are limited, and runners get deadlines
+        // after which they stop if their host has lost contact with the leader. If the forgotten host is the second host, this
+        // call therefore limits the lease of the first (rule P13).
         update_sole_host_lease(tx);
         Ok(Success::done(Reply::Host(self.host)))
     }
 }
 
-/// Finds an unused name for the host. A name clash must not keep it from being recorded.
-fn free_name(tx: &Tx<'_>, host: HostId) -> Result<HostName, IdError> {
+/// Finds an unused name for the host, so that a name clash cannot prevent the host from being recorded.
+fn unused_name(tx: &Tx<'_>, host: HostId) -> Result<HostName, IdError> {
     let mut name: HostName = format!("forgotten-{host}").parse()?;
     for number in 2.. {
         if tx.state().host_named(&name).is_none() {
@@ -59,119 +67,138 @@ mod tests {
     use super::*;
     use crate::command::{CutKeys, DeclareHostDead, Joiner, RaiseIncarnation, RedeemToken, RemoveHost};
     use crate::host::HostState;
-    use crate::lab::{HOLD_WAITED, Lab, founded_at};
-    use crate::limits::FORGOTTEN_MAX;
-    use crate::query::{Admission, admission};
+    use crate::lab::{HOLD_EXPIRED_MS, Lab, lab_at_cluster_version};
+    use crate::limits::FORGOTTEN_HOSTS_MAX;
+    use crate::query::{Admission, check_admission};
     use crate::{Actor, Code, Command, Epoch, OnDisconnect, Role, RunnerId, RunnerState, VERSION_6};
 
+    /// The hash of the forgotten host's public key.
     const KEY: SpkiHash = [90; 32];
 
-    /// Raises the incarnation, as a restore from a backup does.
+    /// Raises the incarnation, a counter that each restore from a backup increases. `Lab` is a cluster state for tests.
     fn simulate_restore(lab: &mut Lab) {
         let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
-        lab.system(Command::RaiseIncarnation(raise)).unwrap();
+        lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
     }
 
-    fn note(lab: &mut Lab, host: HostId, spki: SpkiHash) -> Result<Reply, Rejected> {
+    fn note_forgotten(lab: &mut Lab, host: HostId, spki: SpkiHash) -> Result<Reply, Rejected> {
         lab.as_node(Command::NoteForgotten(NoteForgotten { host, spki }))
     }
 
-    /// A restored cluster with a known host that has sent its list, a forgotten host, and a pending runner, returned in that order.
-    fn restored() -> (Lab, HostId, HostId, RunnerId) {
+    /// Returns a restored cluster, a known host that has sent its list of runners, a forgotten host, and a runner that has no
+    /// host yet.
+    fn restored_cluster() -> (Lab, HostId, HostId, RunnerId) {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let known = lab.host("a", 4);
+        let known = lab.add_connected_host("a", 4);
         let launch = lab.launch_command("web", 1);
         let runner = launch.ids[0];
         let spec = crate::RunnerSpec { on_disconnect: OnDisconnect::Stop, ..launch.spec.clone() };
-        lab.user(Command::Launch(crate::command::Launch { spec, ..launch })).unwrap();
+        lab.apply_as_admin(Command::Launch(crate::command::Launch { spec, ..launch })).unwrap();
         simulate_restore(&mut lab);
+        // The arguments are the host, its boot id, the number of this connection, and its list of runners.
         lab.connect(known, "boot-a", 2, vec![]);
         let forgotten = lab.fresh_host_id();
-        note(&mut lab, forgotten, KEY).unwrap();
+        note_forgotten(&mut lab, forgotten, KEY).unwrap();
         (lab, known, forgotten, runner)
     }
 
     fn join_again(lab: &mut Lab, host: HostId, spki: SpkiHash, name: &str) -> Result<Reply, Rejected> {
-        let token = lab.token(Role::Host);
+        let token = lab.create_token(Role::Host);
         let joiner = Joiner::Host { id: host, name: name.parse().ok(), labels: Default::default(), slots: 4 };
         let redeem = RedeemToken { spki, ..lab.redeem_command(token, joiner) };
         lab.as_node(Command::RedeemToken(redeem))
     }
 
     #[test]
-    fn p30_a_host_that_joined_after_the_backup_is_waited_for_and_adopted_when_it_has_joined_again() {
-        let (mut lab, known, host, runner) = restored();
-        assert!(lab.assign(runner, known).is_err(), "the other host may have it");
-        assert_eq!(admission(&lab.state, &KEY, &Actor::Host(host)), Admission::Unknown, "it is not let in");
+    fn p30_the_cluster_waits_for_a_forgotten_host_and_accepts_its_runners_when_it_rejoins() {
+        let (mut lab, known, host, runner) = restored_cluster();
+        assert!(lab.assign(runner, known).is_err(), "the forgotten host might be running the runner");
+        assert_eq!(
+            check_admission(&lab.state, &KEY, &Actor::Host(host)),
+            Admission::Unknown,
+            "the forgotten host is not admitted"
+        );
         join_again(&mut lab, host, KEY, "b").unwrap();
-        assert!(lab.assign(runner, known).is_err(), "it has not listed yet");
+        assert!(
+            lab.assign(runner, known).is_err(),
+            "the forgotten host has not sent its list of runners yet"
+        );
+        // The host reports that it runs the runner. The epoch identifies that start of the runner, which was before the restore.
         let epoch = Epoch { incarnation: 1, index: 900 };
-        lab.connect(host, "boot-b", 7, vec![lab.observed(runner, epoch, 3, RunnerState::Running)]);
+        lab.connect(host, "boot-b", 7, vec![lab.build_observation(runner, epoch, 3, RunnerState::Running)]);
         let record = lab.state.runner(runner).unwrap();
         assert_eq!(
             (record.host, record.epoch, record.state),
             (Some(host), Some(epoch), RunnerState::Running)
         );
-        // The host may have been the cluster's only one, and then its runners have no deadlines. So it cannot be fenced (have its runners
-        // declared dead) until it confirms that they have deadlines (rule P13).
-        assert_eq!(lab.fence(host, HOLD_WAITED, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
-        lab.lease_bounded(host).unwrap();
-        lab.fence(host, HOLD_WAITED, &[runner]).unwrap();
+        // A runner's *hold* is how long it may live without contact with the leader. To *fence* a host is to declare its runners
+        // dead after the host has been silent for longer than the hold (`HOLD_EXPIRED_MS`). That is safe only if the runners
+        // have deadlines, and the runners of a cluster's only host have no deadlines. This host might have become the only one
+        // between the backup and the restore. So it must first confirm that it now enforces deadlines (rule P13).
+        assert_eq!(lab.fence(host, HOLD_EXPIRED_MS, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
+        lab.confirm_normal_deadlines(host).unwrap();
+        lab.fence(host, HOLD_EXPIRED_MS, &[runner]).unwrap();
     }
 
     #[test]
     fn p30_a_forgotten_host_can_be_declared_dead_and_rejoins_only_with_its_key() {
-        let (mut lab, known, host, runner) = restored();
+        let (mut lab, known, host, runner) = restored_cluster();
         assert_eq!(join_again(&mut lab, host, [91; 32], "b").unwrap_err().code, Code::IdTaken);
         let name = format!("forgotten-{host}");
-        lab.user(Command::DeclareHostDead(DeclareHostDead { host: name, seen: None })).unwrap();
+        lab.apply_as_admin(Command::DeclareHostDead(DeclareHostDead { host: name, seen: None })).unwrap();
         lab.assign(runner, known).unwrap();
-        note(&mut lab, host, KEY).unwrap();
-        assert_eq!(lab.state.unlisted_hosts().len(), 0, "it was vouched for");
+        note_forgotten(&mut lab, host, KEY).unwrap();
+        assert_eq!(
+            lab.state.hosts_without_runner_list().len(),
+            0,
+            "the cluster does not wait again for a host that was declared dead"
+        );
         join_again(&mut lab, host, KEY, "b").unwrap();
     }
 
     #[test]
-    fn p18_a_forgotten_host_that_is_removed_is_told_so() {
-        let (mut lab, _, host, _) = restored();
+    fn p18_a_forgotten_host_that_is_removed_is_refused_as_removed() {
+        let (mut lab, _, host, _) = restored_cluster();
         let remove = |force| Command::RemoveHost(RemoveHost { host: host.to_string(), force });
-        assert_eq!(lab.user(remove(false)).unwrap_err().code, Code::HostHasRunners);
-        lab.user(remove(true)).unwrap();
-        assert_eq!(admission(&lab.state, &KEY, &Actor::Host(host)), Admission::Removed);
-        note(&mut lab, host, KEY).unwrap();
+        assert_eq!(lab.apply_as_admin(remove(false)).unwrap_err().code, Code::HostHasRunners);
+        lab.apply_as_admin(remove(true)).unwrap();
+        assert_eq!(check_admission(&lab.state, &KEY, &Actor::Host(host)), Admission::Removed);
+        note_forgotten(&mut lab, host, KEY).unwrap();
         assert_eq!(lab.state.host(host).unwrap().state, HostState::Removed);
     }
 
     #[test]
-    fn p30_only_unknown_hosts_after_a_restore_are_recorded() {
+    fn p30_hosts_are_recorded_only_after_a_restore_only_if_unknown_and_up_to_a_limit() {
         let mut lab = Lab::new();
-        let known = lab.host("a", 4);
+        let known = lab.add_connected_host("a", 4);
         let spki = lab.state.host(known).unwrap().spki;
         let (unknown_host, removed) = (lab.fresh_host_id(), lab.fresh_host_id());
-        note(&mut lab, unknown_host, KEY).unwrap();
-        assert_eq!(lab.state.hosts().len(), 1, "nothing was lost");
+        note_forgotten(&mut lab, unknown_host, KEY).unwrap();
+        assert_eq!(lab.state.hosts().len(), 1, "without a restore, no host is recorded as forgotten");
         simulate_restore(&mut lab);
-        lab.system(Command::CutKeys(CutKeys { keys: vec![([92; 32], Actor::Host(removed))] })).unwrap();
+        // `CutKeys` revokes keys.
+        lab.apply_as_system(Command::CutKeys(CutKeys { keys: vec![([92; 32], Actor::Host(removed))] }))
+            .unwrap();
         for (host, spki) in [(known, spki), (known, KEY), (unknown_host, spki), (removed, [92; 32])] {
-            note(&mut lab, host, spki).unwrap();
+            note_forgotten(&mut lab, host, spki).unwrap();
         }
-        assert_eq!(lab.state.hosts().len(), 1, "known here, or removed");
-        for number in 0..=FORGOTTEN_MAX {
+        assert_eq!(lab.state.hosts().len(), 1, "a known id, a known key or a revoked key is not recorded");
+        for number in 0..=FORGOTTEN_HOSTS_MAX {
             let host = lab.fresh_host_id();
             let mut spki = KEY;
             spki[..8].copy_from_slice(&number.to_le_bytes());
-            note(&mut lab, host, spki).unwrap();
+            note_forgotten(&mut lab, host, spki).unwrap();
         }
-        assert_eq!(lab.state.hosts().len(), 1 + FORGOTTEN_MAX);
+        assert_eq!(lab.state.hosts().len(), 1 + FORGOTTEN_HOSTS_MAX);
     }
 
     #[test]
-    fn p22_the_command_needs_version_6() {
-        let mut lab = founded_at(VERSION_6 - 1);
+    fn p22_the_command_needs_cluster_version_6() {
+        let mut lab = lab_at_cluster_version(VERSION_6 - 1);
         simulate_restore(&mut lab);
         let host = lab.fresh_host_id();
-        assert_eq!(note(&mut lab, host, KEY).unwrap_err().code, Code::NotFinalized);
-        assert!(!lab.state.has_forgotten(host, &KEY));
+        assert_eq!(note_forgotten(&mut lab, host, KEY).unwrap_err().code, Code::NotFinalized);
+        assert!(!lab.state.should_record_as_forgotten(host, &KEY));
     }
 }

@@ -1,62 +1,70 @@
-//! The replicated command `NoteHistory` records how far the leader has exported the event log to Postgres or RabbitMQ (rules P26, P28 in
-//! docs/protocol.md). The events that are not exported yet are the backlog; this command emits an alert when the backlog reaches half
-//! of its limit.
+//! The replicated command `NoteHistory` records how far the leader has exported the event log to Postgres or RabbitMQ (rules P26,
+//! P28 in docs/protocol.md). The events that are not exported yet are the *backlog*. This command emits an alert event when the
+//! backlog reaches half of its limit.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
-use crate::history::{HELD_MAX, HistoryRecord, RelayCursor};
+use crate::history::{ExportRecord, HELD_MAX, RelayCursor};
 use crate::id::EventId;
 use crate::reply::{Code, Rejected, Reply};
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// The leader proposes this after much progress, or when it matters for the backlog's limit, but never periodically.
+/// A report of the export's progress. The leader proposes one from time to time while the export advances, and at once if the
+/// backlog is large. It proposes none while nothing changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteHistory {
-    /// This event and all before it have been delivered. May be older than the previous report: a database may be set back by its own
-    /// recovery.
+    /// This event and all before it have been exported. The id can be lower than in the previous report, for example if Postgres
+    /// was restored from a backup.
     pub upto: EventId,
-    /// Cluster time of that event.
+    /// The time of the event `upto`, by the cluster's clock.
     pub at: Millis,
     /// The limit on the backlog, in bytes.
     pub bytes_max: u64,
-    /// How far RabbitMQ has received the events. It is set only in a cluster without Postgres.
+    /// The position from which publishing to RabbitMQ resumes. It is set only in a cluster without Postgres, because otherwise
+    /// Postgres records which messages have yet to be published.
     pub relay: Option<RelayCursor>,
 }
 
 impl CommandHandler for NoteHistory {
     const NAME: &'static str = "note_history";
     const ALLOWED_SENDERS: Senders = Senders::System;
+    // The command is valid only in the Raft term in which the leader proposed it.
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // Events with the same key are delivered in order. `held` lists the keys whose events RabbitMQ does not accept.
+        // Events with the same key, such as their host or project, must reach RabbitMQ in order. If RabbitMQ refuses an event,
+        // the later events with its key are held back. `held` lists these keys.
         if self.relay.as_ref().is_some_and(|relay| relay.held.len() > HELD_MAX) {
-            let message = format!("a cursor names at most {HELD_MAX} keys that wait");
+            let message = format!("the position for RabbitMQ can list at most {HELD_MAX} held keys");
             return Err(Rejected::new(Code::TooMany, message, ""));
         }
-        let before = tx.state().history();
-        let was_alarmed = before.is_some_and(|history| history.alarmed);
-        // A person has discarded the events up to this one, so they count as exported.
-        let dropped = before.and_then(|history| history.dropped);
-        let record = HistoryRecord {
+        let previous = tx.state().export_progress();
+        let was_alert_emitted = previous.is_some_and(|progress| progress.alarmed);
+        // If a person has discarded unexported events, `dropped` is the last of them. Discarded events count as exported.
+        let dropped = previous.and_then(|progress| progress.dropped);
+        // The state has a single `ExportRecord`, which holds the export's progress.
+        let progress = ExportRecord {
             upto: dropped.map_or(self.upto, |dropped| dropped.max(self.upto)),
             at: self.at,
             bytes_max: self.bytes_max,
-            alarmed: was_alarmed,
+            alarmed: was_alert_emitted,
             dropped,
             relay: self.relay.clone(),
         };
-        tx.put(record.clone().into());
+        tx.put(progress.clone().into());
         let backlog = tx.state().backlog();
-        if backlog.is_alarming() != was_alarmed {
-            tx.put(HistoryRecord { alarmed: !was_alarmed, ..record }.into());
-            if !was_alarmed {
+        // `alarmed` prevents repeated alerts. It is cleared when the backlog falls below half of its limit again.
+        if backlog.is_half_full() != was_alert_emitted {
+            tx.put(ExportRecord { alarmed: !was_alert_emitted, ..progress }.into());
+            if !was_alert_emitted {
+                // This text is part of the replicated state, so all releases must word it identically. "Not yet where they
+                // are wanted" means not yet exported.
                 let reason = format!(
                     "history_backlog: {} % of the event log is filled with events that are not yet where they are wanted; launches are refused from 75 % on",
                     backlog.percent()
                 );
-                tx.event(EventKind::SystemAlert, &reason);
+                tx.emit_event(EventKind::SystemAlert, &reason);
             }
         }
         Ok(Success::done(Reply::Done))
@@ -69,86 +77,93 @@ mod tests {
     use crate::lab::Lab;
     use crate::{Command, RunnerState};
 
-    /// A limit that a test can reach quickly. One segment (a run of 1024 events) takes about half of it.
+    /// A limit that a test can reach quickly. Events are stored and trimmed (deleted) in segments of 1024, and one segment takes
+    /// about half of this limit.
     const BYTES_MAX: u64 = 400_000;
 
-    fn note(lab: &mut Lab, upto: EventId) {
+    /// Applies a `NoteHistory` to `lab`, the replicated state of a simulated cluster.
+    fn report_exported(lab: &mut Lab, upto: EventId) {
         let note = NoteHistory { upto, at: lab.now, bytes_max: BYTES_MAX, relay: None };
-        lab.system(Command::NoteHistory(note)).unwrap();
+        lab.apply_as_system(Command::NoteHistory(note)).unwrap();
     }
 
     /// The id of the newest event.
-    fn newest(lab: &Lab) -> EventId {
+    fn newest_event_id(lab: &Lab) -> EventId {
         lab.state.segments().next_back().unwrap().last
     }
 
-    /// Produces events, by setting a quota, until `reached` returns true. The lab's checks after each step are off meanwhile, for speed.
-    fn fill(lab: &mut Lab, reached: impl Fn(&Lab) -> bool) {
-        lab.checked = false;
-        while !reached(lab) {
+    /// Emits events, by repeatedly setting a quota, until `is_done` returns true. For speed, the lab does not check its
+    /// invariants meanwhile.
+    fn emit_events_until(lab: &mut Lab, is_done: impl Fn(&Lab) -> bool) {
+        lab.checks_invariants = false;
+        while !is_done(lab) {
             lab.set_quota("web", 9).unwrap();
         }
-        lab.checked = true;
+        lab.checks_invariants = true;
     }
 
     #[test]
     fn p26_only_exported_events_are_trimmed() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
-        let first = newest(&lab);
-        note(&mut lab, first);
-        fill(&mut lab, |lab| lab.state.backlog().is_full());
+        let first = newest_event_id(&lab);
+        report_exported(&mut lab, first);
+        emit_events_until(&mut lab, |lab| lab.state.backlog().is_full());
         let count = lab.state.event_totals().count;
         let events = crate::command::EventRetention { age_ms: 0, count: 1, bytes: 1 };
         let trim = Command::Trim(crate::command::Trim { elapsed_ms: 0, events });
-        lab.system(trim.clone()).unwrap();
+        lab.apply_as_system(trim.clone()).unwrap();
         assert_eq!(lab.state.event_totals().count, count);
-        let all = newest(&lab);
-        note(&mut lab, all);
-        lab.system(trim).unwrap();
+        let newest = newest_event_id(&lab);
+        report_exported(&mut lab, newest);
+        lab.apply_as_system(trim).unwrap();
         assert!(lab.state.event_totals().count <= 1024);
     }
 
     #[test]
     fn p26_launches_are_refused_at_three_quarters_other_requests_when_full_and_kills_never() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 5).unwrap();
+        // A runner is one command that the cluster runs, and an epoch identifies one start of a runner.
         let runner = lab.launch("web", 1)[0];
         let epoch = lab.assign(runner, host).unwrap();
-        let waiting = lab.launch("web", 1)[0];
-        let all = newest(&lab);
-        note(&mut lab, all);
-        fill(&mut lab, |lab| lab.state.backlog().holds_back_launches());
+        let queued_runner = lab.launch("web", 1)[0];
+        let newest = newest_event_id(&lab);
+        report_exported(&mut lab, newest);
+        emit_events_until(&mut lab, |lab| lab.state.backlog().is_nearly_full());
         let launch = Command::Launch(lab.launch_command("web", 1));
-        let refused = lab.user(launch.clone()).unwrap_err();
+        let refused = lab.apply_as_admin(launch.clone()).unwrap_err();
         assert_eq!(refused.code, Code::HistoryBacklog);
         assert!(refused.next.contains("history drop"), "{}", refused.next);
         lab.set_quota("web", 9).unwrap();
-        fill(&mut lab, |lab| lab.state.backlog().is_full());
+        emit_events_until(&mut lab, |lab| lab.state.backlog().is_full());
         assert_eq!(lab.set_quota("web", 8).unwrap_err().code, Code::HistoryBacklog);
-        assert!(lab.assign(waiting, host).is_err(), "a start has no room either");
-        lab.kill(&[runner, waiting], false).unwrap();
-        lab.report(host, vec![lab.observed(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
+        assert!(lab.assign(queued_runner, host).is_err(), "assigning a runner to a host is refused too");
+        let (force, revision) = (false, 2);
+        lab.kill(&[runner, queued_runner], force).unwrap();
+        // The host's report that the runner has ended is accepted too.
+        lab.report(host, vec![lab.build_observation(runner, epoch, revision, RunnerState::Terminated)])
+            .unwrap();
         assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Terminated);
-        let all = newest(&lab);
-        note(&mut lab, all);
-        lab.user(launch).unwrap();
+        let newest = newest_event_id(&lab);
+        report_exported(&mut lab, newest);
+        lab.apply_as_admin(launch).unwrap();
     }
 
     #[test]
-    fn p26_the_alarm_is_given_once_at_half_and_again_after_it_was_over() {
+    fn p26_one_alert_is_emitted_each_time_the_backlog_reaches_half_of_its_limit() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
-        let first = newest(&lab);
-        note(&mut lab, first);
-        for alarms in 1..=2 {
-            fill(&mut lab, |lab| lab.state.backlog().is_alarming());
-            note(&mut lab, first);
-            note(&mut lab, first);
-            assert_eq!(lab.events_of(EventKind::SystemAlert), alarms);
-            let all = newest(&lab);
-            note(&mut lab, all);
+        let first = newest_event_id(&lab);
+        report_exported(&mut lab, first);
+        for expected_alerts in 1..=2 {
+            emit_events_until(&mut lab, |lab| lab.state.backlog().is_half_full());
+            report_exported(&mut lab, first);
+            report_exported(&mut lab, first);
+            assert_eq!(lab.events_of(EventKind::SystemAlert), expected_alerts);
+            let newest = newest_event_id(&lab);
+            report_exported(&mut lab, newest);
         }
     }
 }

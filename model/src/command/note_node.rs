@@ -1,5 +1,5 @@
-//! The replicated command `NoteNode` lets a node record a problem of its own as an event: its state differs from the other nodes' (rule P24
-//! in docs/protocol.md), or its clock does (rule P4).
+//! The replicated command `NoteNode` lets a node record an event about itself. The event says that the node's copy of the
+//! replicated state is wrong or has been replaced (rule P24 in docs/protocol.md), or that the node's clock is wrong (rule P4).
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
@@ -14,7 +14,7 @@ use crate::tx::Tx;
 pub struct NoteNode {
     pub node: NodeId,
     /// Determines the kind of the event.
-    pub what: NodeNote,
+    pub kind: NodeNote,
     /// The details, which the event shows after the node's id.
     pub text: String,
 }
@@ -22,17 +22,17 @@ pub struct NoteNode {
 /// What has happened to the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeNote {
-    /// Its state differs from the majority's, so it serves nothing.
+    /// Its copy of the replicated state differs from that of the majority, so it has stopped serving requests.
     Quarantined,
-    /// It has replaced its own state with a copy of another node's.
+    /// It has replaced its copy of the replicated state with the copy of another node.
     Rebuilt,
-    /// Its clock differs from those of the other voters.
+    /// Its clock differs from the clocks of the other voting nodes.
     ClockOff,
 }
 
 impl CommandHandler for NoteNode {
     const NAME: &'static str = "note_node";
-    // `is_allowed_for` decides: a node may report only about itself.
+    // `is_allowed_for` decides: a node is allowed to report only about itself.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
@@ -40,12 +40,12 @@ impl CommandHandler for NoteNode {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let kind = match self.what {
+        let kind = match self.kind {
             NodeNote::Quarantined => EventKind::NodeQuarantined,
             NodeNote::Rebuilt => EventKind::NodeRebuilt,
             NodeNote::ClockOff => EventKind::NodeClockOff,
         };
-        tx.event(kind, &truncate_text(&format!("node {}: {}", self.node, self.text)));
+        tx.emit_event(kind, &truncate_text(&format!("node {}: {}", self.node, self.text)));
         Ok(Success::done(Reply::Done))
     }
 }
@@ -58,14 +58,14 @@ mod tests {
 
     #[test]
     fn p24_a_node_may_report_only_about_itself() {
-        // `as_node` sends a command as node 1, and `user` sends it as a user.
+        // `Lab` is a state machine for tests. Its `as_node` applies a command that node 1 has sent.
         let mut lab = Lab::new();
         let note = |node| {
             let text = "its digest differs".into();
-            Command::NoteNode(NoteNode { node: NodeId(node), what: NodeNote::Quarantined, text })
+            Command::NoteNode(NoteNode { node: NodeId(node), kind: NodeNote::Quarantined, text })
         };
         assert_eq!(lab.as_node(note(2)).unwrap_err().code, Code::NotAllowed);
-        assert_eq!(lab.user(note(1)).unwrap_err().code, Code::NotAllowed);
+        assert_eq!(lab.apply_as_admin(note(1)).unwrap_err().code, Code::NotAllowed);
         let digest_before = lab.state.digest();
         lab.as_node(note(1)).unwrap();
         assert_ne!(lab.state.digest(), digest_before, "the event log is part of the state");

@@ -1,5 +1,5 @@
-//! The replicated command `NotePressure`, with which a host reports that it is short of memory, or no longer is. The host gets no new
-//! runners while it is short of memory.
+//! The replicated command `NotePressure`, with which a host reports that it is short of memory, or no longer is. While a host is
+//! short of memory, the cluster starts no new runners (users' commands) on it.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -9,12 +9,12 @@ use crate::identity::Actor;
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// The value stays in force until the host reports another, or reconnects.
+/// Records whether a host is short of memory. The report stays in force until the host sends a new one or reconnects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotePressure {
     pub host: HostId,
     /// Whether the host is short of memory.
-    pub memory: bool,
+    pub memory_pressure: bool,
 }
 
 impl CommandHandler for NotePressure {
@@ -28,11 +28,15 @@ impl CommandHandler for NotePressure {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(host) =
-            tx.state().host(self.host).filter(|host| host.memory_pressure != self.memory).cloned()
+            tx.state().host(self.host).filter(|host| host.memory_pressure != self.memory_pressure).cloned()
         {
-            let kind = if self.memory { EventKind::HostPressureBegan } else { EventKind::HostPressureEnded };
-            tx.host_event(kind, &host, "memory");
-            tx.put_host(HostRecord { memory_pressure: self.memory, ..host });
+            let kind = if self.memory_pressure {
+                EventKind::HostPressureBegan
+            } else {
+                EventKind::HostPressureEnded
+            };
+            tx.emit_host_event(kind, &host, "memory");
+            tx.put_host(HostRecord { memory_pressure: self.memory_pressure, ..host });
         }
         Ok(Success::done(Reply::Done))
     }

@@ -1,16 +1,18 @@
-//! The replicated command `NotePrograms`, with which a connected host reports that an agent program was installed or removed.
+//! The replicated command `NotePrograms`, which records the programs that are installed on a host. Here a *program* is a coding
+//! agent, such as Claude Code. A connected host sends this command when a program was installed or removed.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::id::{HostId, NAME_BYTES_MAX};
 use crate::identity::Actor;
 use crate::reply::Reply;
-use crate::session::PROGRAM_FEATURE;
+use crate::session::PROGRAM_FEATURE_PREFIX;
 use crate::tx::Tx;
 
 /// The most programs that are recorded for one host. Further ones are ignored.
 const PROGRAMS_MAX: usize = 128;
 
-/// A host's features are words that describe its abilities. This command replaces those that begin with `program:`.
+/// A host's *features* are strings that describe its abilities, and each program is a feature such as `program:claude`. This
+/// command replaces all of the host's `program:` features with those in `features`, and keeps the host's other features.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotePrograms {
     pub host: HostId,
@@ -19,7 +21,9 @@ pub struct NotePrograms {
 
 impl CommandHandler for NotePrograms {
     const NAME: &'static str = "note_programs";
+    // `is_allowed_for` decides who can send this command.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
+    // The cluster version selects the features that are enabled. This command is refused until that version is at least 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
@@ -28,7 +32,7 @@ impl CommandHandler for NotePrograms {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(mut host) = tx.state().host(self.host).cloned() {
-            let is_program = |feature: &String| feature.starts_with(PROGRAM_FEATURE);
+            let is_program = |feature: &String| feature.starts_with(PROGRAM_FEATURE_PREFIX);
             let reported =
                 self.features.iter().filter(|feature| is_program(feature) && feature.len() <= NAME_BYTES_MAX);
             host.features.retain(|feature| !is_program(feature));

@@ -1,6 +1,10 @@
-//! The replicated command `NoteSessions` carries a host's summaries of its sessions, and emits events for what has changed. An epoch is one
-//! start of a runner. Only a summary of the session's newest epoch is stored. A summary of an earlier epoch comes from a host that went on
-//! working after the session had moved. It just marks the session as having *side data*: stored work that is not part of the conversation.
+//! The replicated command `NoteSessions` records a host's *summaries* (status reports) of its sessions, and emits events for what
+//! has changed. A *session* is one conversation of a coding agent, with its files. A *runner* is the process that runs a session
+//! on a host. An *epoch* is one start of a runner, so a session gets a new epoch each time it is resumed or moved.
+//!
+//! Only a summary of the session's newest epoch is stored. A summary of an earlier epoch comes from a host that went on working
+//! after the session had moved elsewhere. Such a summary only marks the session as having *side data*: work that was saved, but
+//! that the session did not continue from.
 
 use uuid::Uuid;
 
@@ -9,10 +13,10 @@ use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
 use crate::reply::Reply;
-use crate::session::{Summary, known_session};
+use crate::session::{Summary, require_session};
 use crate::tx::Tx;
 
-/// One session as its host sees it.
+/// A host's summary of one session, with the epoch that the summary describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionNote {
     pub session: Uuid,
@@ -20,7 +24,7 @@ pub struct SessionNote {
     pub summary: Summary,
 }
 
-/// A host sends this only after it has saved the data that the summaries refer to (rule S6 in docs/protocol.md).
+/// A host sends this command only after it has saved the data that the summaries refer to (rule S6 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteSessions {
     pub host: HostId,
@@ -44,17 +48,19 @@ impl CommandHandler for NoteSessions {
 
 impl NoteSessions {
     fn apply_note(&self, tx: &mut Tx<'_>, note: &SessionNote) {
-        let Ok(mut session) = known_session(tx.state(), note.session).cloned() else { return };
-        // The resume point names the newest epoch and its host.
+        let Ok(mut session) = require_session(tx.state(), note.session).cloned() else { return };
+        // `resume_point` holds the session's newest epoch, and the host of that epoch.
         let Some(newest) = session.resume_point else { return };
         if note.epoch < newest.epoch {
             session.summary.has_side_data = true;
             return tx.put(session.into());
         }
+        // Shorten the summary's texts, so that a host cannot make the session's record arbitrarily large.
         let reported = note.summary.truncated();
         let summary = if reported.tree.is_empty() {
-            // There is no work tree: the runner ended before it had restored the session's files. So its summary knows nothing of the
-            // conversation.
+            // `tree` is the path of the session's files on the host. An empty path means that the runner ended before it had
+            // loaded the session's saved data. The reported summary then says nothing about the conversation, so take only the
+            // fields that describe the runner.
             Summary {
                 activity: reported.activity,
                 detail: reported.detail,
@@ -71,14 +77,18 @@ impl NoteSessions {
         let after = &session.summary;
         let became = |activity: &str| after.activity == activity && before.activity != activity;
         for (happened, kind) in [
+            // A turn is one message to the coding agent, and all its work on that message.
             (after.turns > before.turns, EventKind::SessionTurnEnded),
+            // The coding agent waits for an answer from a person.
             (became("waiting"), EventKind::SessionWaited),
             (became("failed"), EventKind::SessionFailed),
+            // The session is paused, for example because its budget is used up.
             (became("parked"), EventKind::SessionParked),
+            // `closed` means that the epoch has ended and the host has saved all its data.
             (after.closed && !before.closed, EventKind::SessionStored),
         ] {
             if happened {
-                tx.session_event(kind, &session);
+                tx.emit_session_event(kind, &session);
             }
         }
         session.active_at = tx.now();

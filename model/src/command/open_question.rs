@@ -1,5 +1,6 @@
-//! The replicated command `OpenQuestion`, with which a host reports a question of an AI agent program. The program may ask for a
-//! permission, a choice or the approval of a plan. If a policy (a user's standing rule) matches, the question is answered at once.
+//! The replicated command `OpenQuestion`, with which a host reports that a coding agent is asking a question. A question asks for
+//! a permission, a choice or the approval of a plan. If a policy (a user's rule for automatic answers) matches, the question is
+//! answered at once.
 
 use uuid::Uuid;
 
@@ -12,26 +13,29 @@ use crate::inbox::{
     QuestionRecord, matching_policy,
 };
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::known_session;
+use crate::session::require_session;
 use crate::tx::Tx;
 
-/// Opening a known question again changes nothing (rule S7 in docs/protocol.md).
+/// Records a new question. Repeating the command for the same question changes nothing (rule S7 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenQuestion {
     pub host: HostId,
     pub session: Uuid,
-    /// Identifies the start of the session's runner that asks.
+    /// The epoch in which the question was asked. A session's coding agent runs in a *runner* (a command that the cluster runs),
+    /// and each start of a runner has its own epoch.
     pub epoch: Epoch,
     /// The question's id.
     pub id: String,
+    /// The question's kind, text and choices.
     pub asked: QuestionContent,
-    /// The command, path or URL that policies are matched against. With [`QUESTION_BYTES_MAX`] bytes or more it counts as truncated.
+    /// The shell command, path or URL that policies are matched against. A subject of [`QUESTION_BYTES_MAX`] bytes or more might
+    /// have been truncated, so only policies that deny can match it.
     pub subject: String,
 }
 
 impl CommandHandler for OpenQuestion {
     const NAME: &'static str = "open_question";
-    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const ALLOWED_SENDERS: Senders = Senders::Custom; // `is_allowed_for` decides.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
@@ -40,20 +44,22 @@ impl CommandHandler for OpenQuestion {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
-        if let Some(row) = state.question(&self.id) {
-            if (row.session, row.epoch, row.host) != (self.session, self.epoch, self.host) {
+        if let Some(existing) = state.question(&self.id) {
+            if (existing.session, existing.epoch, existing.host) != (self.session, self.epoch, self.host) {
                 return Err(Rejected::new(Code::IdTaken, "another question has this id", ""));
             }
             return Ok(Success::done(Reply::Done));
         }
-        let session = known_session(state, self.session)?;
+        let session = require_session(state, self.session)?;
+        // Accept the question only from the current epoch of the runner that now runs the session. `Code::Fenced` tells the
+        // host that its epoch is no longer the current one.
         let runner = session
-            .owner(state)
+            .owning_runner(state)
             .filter(|owner| {
                 owner.is_live() && (owner.epoch, owner.host) == (Some(self.epoch), Some(self.host))
             })
             .ok_or_else(|| Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""))?;
-        if state.questions_of(runner.id).count() >= PENDING_OF_SESSION_MAX
+        if state.pending_questions_of(runner.id).count() >= PENDING_OF_SESSION_MAX
             || state.pending_question_count() >= PENDING_MAX
         {
             return Err(Rejected::new(Code::TooMany, "too many questions are open", "answer some of them"));
@@ -67,26 +73,28 @@ impl CommandHandler for OpenQuestion {
             host: self.host,
             project: session.project.clone(),
             started_by: runner.created_by.clone(),
-            asked: self.asked.bounded(),
+            asked: self.asked.sanitized(),
             asked_at: tx.now(),
             answer: None,
             closed: None,
         };
-        let is_complete = self.subject.len() < QUESTION_BYTES_MAX;
-        let policy = matching_policy(state, &question, &self.subject, is_complete).cloned();
-        tx.question_event(EventKind::QuestionOpened, &question, &question.asked.kind);
-        if let Some(rule) = policy {
-            // `through` says how an answer has arrived.
-            let (choice, through) = (if rule.allows { ALLOW } else { DENY }, format!("{POLICY}:{}", rule.id));
-            tx.question_event(EventKind::QuestionAnswered, &question, &format!("through {through}"));
+        let is_subject_complete = self.subject.len() < QUESTION_BYTES_MAX;
+        let policy = matching_policy(state, &question, &self.subject, is_subject_complete).cloned();
+        tx.emit_question_event(EventKind::QuestionOpened, &question, &question.asked.kind);
+        if let Some(policy) = policy {
+            // `through` names the source of an answer. The event and the audit log give it as `policy:<id>`.
+            let (choice, through) =
+                (if policy.allows { ALLOW } else { DENY }, format!("{POLICY}:{}", policy.id));
+            tx.emit_question_event(EventKind::QuestionAnswered, &question, &format!("through {through}"));
             let answer =
                 AnswerQuestion { id: self.id.clone(), choice: choice.into(), text: String::new(), through };
             // The audit log attributes the answer to the policy's author.
-            tx.audit_for(&rule.created_by, &Command::AnswerQuestion(answer));
+            tx.attribute_last_event_to(&policy.created_by, &Command::AnswerQuestion(answer));
+            // In the answer stored with the question, `through` is only `policy`, and the policy's id goes in `text`.
             question.answer = Some(Answer {
                 choice: choice.into(),
-                text: format!("policy {}", rule.id),
-                by: Some(rule.created_by),
+                text: format!("policy {}", policy.id),
+                by: Some(policy.created_by),
                 through: POLICY.into(),
                 at: tx.now(),
             });

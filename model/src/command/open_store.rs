@@ -1,13 +1,13 @@
-//! The replicated command `OpenStore` records the first use of the store, where the nodes keep the conversations and files of sessions.
-//! Until then the nodes do no work for the store.
+//! The replicated command `OpenStore` records that the session store is in use. The session store holds the conversations and
+//! files of coding agents, and each node keeps a copy of it. Until it is in use, the nodes skip its background tasks.
 
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// This succeeds only once in a cluster. The node whose proposal succeeds therefore knows that the nodes' stores are empty because they
-/// are new, not because they have lost data (rule S4 in docs/protocol.md).
+/// This command succeeds only once in a cluster. The node that proposed it successfully therefore knows that the nodes' copies
+/// are empty because the store is new, not because they have lost data (rule S4 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenStore {}
 

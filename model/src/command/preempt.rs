@@ -1,48 +1,61 @@
-//! The replicated command `Preempt` frees capacity on a host for a waiting runner by parking sessions there. A parked session has released
-//! its host, and resumes later. The scheduler chose the victims from an older state, so they are checked again.
+//! The replicated command `Preempt`, which frees capacity on a host for a waiting runner. A *runner* is one command that the
+//! cluster runs on a host. The capacity is freed by *parking* other runners, the *victims*, each of which runs a coding-agent
+//! session. A parked runner is stopped, and its session resumes later.
+//!
+//! The scheduler chose the victims before this command was committed. The cluster's state might have changed since then, so the
+//! command checks them again.
 
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::id::{HostId, RunnerId};
-use crate::parking::{Parked, Reason, Victim, park};
+use crate::parking::{Parked, Preemptibility, Reason, park};
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::RunnerState;
 use crate::spending::Cost;
 use crate::tx::Tx;
 
-/// Parks all of the victims or none, and records their host as the one intended for `runner`.
+/// Parks either all of the victims or none of them, and records `host` as the intended host of `runner`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preempt {
     /// The waiting runner that needs the capacity.
     pub runner: RunnerId,
     pub host: HostId,
-    /// The runners on `host` whose sessions are to be parked.
+    /// The runners on `host` that are to be parked.
     pub victims: Vec<RunnerId>,
 }
 
 impl CommandHandler for Preempt {
     const NAME: &'static str = "preempt";
     const ALLOWED_SENDERS: Senders = Senders::System;
+    // The command is accepted only after the whole cluster has been upgraded to version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    // Commands record events, which the cluster keeps until they are exported to Postgres or RabbitMQ. This command is refused
+    // while too many events are waiting for that export.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let outdated = |id| Rejected::new(Code::Fenced, format!("runner {id} is no longer as planned"), "");
+        // `Code::Fenced` means here that the command is based on outdated information.
+        let outdated_error =
+            |id| Rejected::new(Code::Fenced, format!("runner {id} is no longer as planned"), "");
         let waiting = tx.state().runner(self.runner).filter(|runner| runner.state == RunnerState::Pending);
-        let mut waiting = waiting.cloned().ok_or_else(|| outdated(self.runner))?;
+        let mut waiting = waiting.cloned().ok_or_else(|| outdated_error(self.runner))?;
         for id in &self.victims {
             let runner = tx.state().runner(*id).filter(|runner| runner.host == Some(self.host));
-            let runner = runner.cloned().ok_or_else(|| outdated(*id))?;
-            let victim = Victim::of(tx.state(), &runner, tx.now());
-            let yielding = victim.filter(|victim| victim.yields_to(&runner, waiting.spec.priority));
-            let (reason, request) = match yielding {
-                // The session's next model request already waits for a budget; `request` is its cost.
-                Some(Victim::Blocked(request)) => (Reason::Budget, request),
-                Some(Victim::Idle) => (Reason::Preempted, Cost::default()),
-                Some(Victim::Busy) | None => return Err(outdated(*id)),
+            let runner = runner.cloned().ok_or_else(|| outdated_error(*id))?;
+            // A victim yields to the waiting runner if it has a lower priority, or if it is `Blocked`. A `Busy` victim, whose
+            // coding agent is working, cannot be parked yet.
+            let preemptibility = Preemptibility::of(tx.state(), &runner, tx.now());
+            let preemptibility = preemptibility
+                .filter(|preemptibility| preemptibility.yields_to(&runner, waiting.spec.priority));
+            let (reason, request_cost) = match preemptibility {
+                // The session cannot work anyway, because its budget does not cover `cost`, the cost of its next request to a
+                // language model. It stays parked until the budget covers that cost.
+                Some(Preemptibility::Blocked(cost)) => (Reason::Budget, cost),
+                Some(Preemptibility::Idle) => (Reason::Preempted, Cost::default()),
+                Some(Preemptibility::Busy) | None => return Err(outdated_error(*id)),
             };
-            park(tx, runner, Parked { reason, room_for: Some(self.runner), request });
+            park(tx, runner, Parked { reason, room_for: Some(self.runner), request: request_cost });
         }
-        // `nominated` is the host on which room was made for this runner.
+        // Record the host on which room was made for the waiting runner.
         waiting.marks.nominated = Some(self.host);
         tx.put_runner(waiting);
         Ok(Success::done(Reply::Done))

@@ -1,17 +1,22 @@
-//! The replicated command `RedeemToken` lets a node, host or user join the cluster. It consumes a join token and registers the joiner's key
-//! in one step.
+//! The replicated command `RedeemToken` lets a node, host or user join the cluster. In one step, it consumes a join token (a
+//! single-use secret) and registers the joiner's public key. Nodes form the Raft cluster, and hosts run the users' commands,
+//! which are called runners.
 //!
-//! A key is identified by the hash of its SubjectPublicKeyInfo (`spki`). A reserved key is one that was registered for the node that will
-//! restore a backup. A forgotten host is one that joined after the restored backup, and now joins again.
+//! A key is identified by the hash of its SubjectPublicKeyInfo (`spki`). Two special cases follow a restore from a backup:
+//!
+//! - When a backup is made, the cluster registers a *reserved* key and node id for the node that will be restored from it. The
+//!   restore adds that node to the restored cluster by creating a token and redeeming it for the reserved key.
+//! - A *forgotten* host joined after the backup was made. When it tries to connect, the restored cluster creates a row for it
+//!   with the hash of its key, but does not register the key. The host is refused until it joins again.
 
 use std::sync::Arc;
 
 use std::collections::BTreeSet;
 
-use super::finalize::check_new_enough;
-use super::init_cluster::register;
-use super::reserve_node::reserved;
-use super::set_node_address::{Reach, check_addresses, other_reach};
+use super::finalize::check_supports_cluster_version;
+use super::init_cluster::register_public_key;
+use super::reserve_node::find_reserved_key;
+use super::set_node_address::{Reach, check_addresses, find_node_with_other_reach};
 use crate::cluster::{ClusterRecord, NodeAddresses, NodeRecord};
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -32,11 +37,11 @@ pub enum Joiner {
     Host {
         /// The host's id, which the node that received the request supplies.
         id: HostId,
-        /// None = `host-<id>`.
+        /// Defaults to `host-<id>`.
         name: Option<HostName>,
         /// Merged with the token's labels, which take precedence.
         labels: Labels,
-        /// The host's capacity; a runner takes one slot by default. 0 = [`crate::host::SLOTS_DEFAULT`].
+        /// The host's capacity; a runner takes one slot by default. 0 means [`crate::host::SLOTS_DEFAULT`].
         slots: u32,
     },
     /// The command allocates the node's id.
@@ -44,11 +49,12 @@ pub enum Joiner {
         addresses: NodeAddresses,
         /// The release of the node's program.
         version: String,
-        /// The newest cluster version that its program can apply (rule P22 in docs/protocol.md).
+        /// The newest cluster version (the numbered set of features in force) that the node's program supports. See rule P22 in
+        /// docs/protocol.md.
         max_version: u32,
     },
     User {
-        /// None = `user-<token id>`.
+        /// Defaults to `user-<token id>`.
         name: Option<UserName>,
     },
 }
@@ -84,12 +90,12 @@ impl CommandHandler for RedeemToken {
             return Ok(Success::done(reply));
         }
         if token.state != TokenState::Unused {
-            return Err(unusable(Code::TokenRevoked, &token, "was revoked"));
+            return Err(unusable_token_error(Code::TokenRevoked, &token, "was revoked"));
         }
         if tx.now() >= token.expires_at {
-            return Err(unusable(Code::TokenExpired, &token, "has expired"));
+            return Err(unusable_token_error(Code::TokenExpired, &token, "has expired"));
         }
-        let reserved_key = reserved(tx.state(), &self.spki).cloned();
+        let reserved_key = find_reserved_key(tx.state(), &self.spki).cloned();
         let (identity, name) = match &self.joiner {
             Joiner::Host { id, name, labels, slots } => {
                 self.add_host(tx, &token, *id, name.clone(), labels, *slots)?
@@ -100,12 +106,13 @@ impl CommandHandler for RedeemToken {
             Joiner::User { name } => self.add_user(tx, &token, name.clone())?,
         };
         match reserved_key {
+            // A reserved key is registered already, so only record which token it has used.
             Some(key) if key.identity == identity => {
                 tx.put(Row::Key(KeyRecord { token: Some(token.id), ..key }));
             }
-            _ => register(tx, self.spki, identity.clone(), Some(token.id))?,
+            _ => register_public_key(tx, self.spki, identity.clone(), Some(token.id))?,
         }
-        tx.event(EventKind::TokenRedeemed, &format!("token {} by {identity}", token.id));
+        tx.emit_event(EventKind::TokenRedeemed, &format!("token {} by {identity}", token.id));
         let state = TokenState::Used { spki: self.spki, identity: identity.clone(), at: tx.now() };
         tx.put(Row::from(TokenRecord { state, ..token }));
         Ok(Success::done(Reply::Redeemed { identity, name }))
@@ -113,28 +120,29 @@ impl CommandHandler for RedeemToken {
 }
 
 impl RedeemToken {
-    /// The token, if the secret matches. A wrong secret gets the same error as a wrong id, so neither is confirmed.
+    /// The token, if the secret matches. A wrong secret gets the same error as a wrong id, so that the error does not reveal
+    /// whether the id exists.
     fn verified_token(&self, tx: &Tx<'_>) -> Result<TokenRecord, Rejected> {
         let token = tx.state().token(self.token).filter(|token| token.secret_sha256 == self.secret_sha256);
         let Some(token) = token.cloned() else {
-            let next = "copy it whole, or make a new one with `stratavore token create`";
-            return Err(Rejected::new(Code::TokenUnknown, "this cluster has no such token", next));
+            let advice = "copy it whole, or make a new one with `stratavore token create`";
+            return Err(Rejected::new(Code::TokenUnknown, "this cluster has no such token", advice));
         };
         if token.role != self.joiner.role() {
-            let (is, asked) = (token.role.as_str(), self.joiner.role().as_str());
-            let message = format!("the token is for a {is}, not for a {asked}");
-            let next = format!("make one with `stratavore token create --role {asked}`");
-            return Err(Rejected::new(Code::TokenRole, message, next));
+            let (token_role, joiner_role) = (token.role.as_str(), self.joiner.role().as_str());
+            let message = format!("the token is for a {token_role}, not for a {joiner_role}");
+            let advice = format!("make one with `stratavore token create --role {joiner_role}`");
+            return Err(Rejected::new(Code::TokenRole, message, advice));
         }
         Ok(token)
     }
 
-    /// If this key has already used the token, returns the same reply again, even if the token has expired since. This serves a retry after
-    /// a lost reply.
+    /// If this key has already used the token, returns the same reply again, even if the token has expired since. This serves a
+    /// retry after a lost reply.
     fn reply_to_retry(&self, tx: &Tx<'_>, token: &TokenRecord) -> Result<Option<Reply>, Rejected> {
         let TokenState::Used { spki, identity, .. } = &token.state else { return Ok(None) };
         if *spki != self.spki {
-            return Err(unusable(Code::TokenUsed, token, "was used already"));
+            return Err(unusable_token_error(Code::TokenUsed, token, "was used already"));
         }
         if tx.state().key(spki).is_none_or(|key| key.removed) {
             let message = format!("{identity} was removed");
@@ -149,7 +157,7 @@ impl RedeemToken {
         Ok(Some(Reply::Redeemed { identity: identity.clone(), name }))
     }
 
-    /// Writes the host's row, and returns its identity and name. `add_node` and `add_user` do the same for their joiners.
+    /// Writes the host's row, and returns its identity and name. `add_node` and `add_user` do the same for nodes and users.
     fn add_host(
         &self,
         tx: &mut Tx<'_>,
@@ -165,14 +173,14 @@ impl RedeemToken {
             None => None,
         };
         if forgotten.is_none() {
-            check_below_limit("hosts", tx.state().hosts_present(), HOSTS_MAX)?;
+            check_below_limit("hosts", tx.state().present_host_count(), HOSTS_MAX)?;
         }
         let name = match name {
             Some(name) => name,
             None => format!("host-{id}").parse().map_err(|error| Rejected::bad_name("name", &error))?,
         };
         if tx.state().host_named(&name).is_some_and(|other| other.id != id) {
-            return Err(name_taken("host", name.as_str()));
+            return Err(name_taken_error("host", name.as_str()));
         }
         let mut labels = labels.clone();
         labels.extend(token.labels.clone());
@@ -181,18 +189,22 @@ impl RedeemToken {
             let message = format!("{slots} slots exceed the limit of {SLOTS_MAX}");
             return Err(Rejected::bad_argument("slots", message, "offer fewer"));
         }
-        let ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
+        let lease_ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
         let slots = if slots == 0 { SLOTS_DEFAULT } else { slots };
         let now = tx.now();
-        // A forgotten host keeps its row, so the cluster still waits for its list of runners (rule P30).
-        let host = forgotten.unwrap_or_else(|| HostRecord::new(id, name.clone(), self.spki, ttl_ms, now));
+        // The restored cluster created a row for a forgotten host when that host first tried to connect. Reuse that row, which
+        // records that the cluster is still waiting for the host to list its runners (rule P30).
+        let host =
+            forgotten.unwrap_or_else(|| HostRecord::new(id, name.clone(), self.spki, lease_ttl_ms, now));
+        // `since` is when the host entered its current `HostState`.
         let host = HostRecord { name: name.clone(), labels, slots, joined_at: now, since: now, ..host };
-        tx.host_event(EventKind::HostJoined, &host, "");
+        tx.emit_host_event(EventKind::HostJoined, &host, "");
         tx.put_host(host);
-        if tx.state().is_at(VERSION_6) {
+        if tx.state().is_version_at_least(VERSION_6) {
             repin_runners(tx, id, &name);
         }
-        // The lease of a cluster's only host never expires, so the number of hosts matters.
+        // A host's lease limits how long its runners keep running while the host cannot reach the nodes. If the cluster has only
+        // one host, the lease never expires, because the runners cannot be started elsewhere. So adding a host can change leases.
         update_sole_host_lease(tx);
         Ok((Actor::Host(id), name.to_string()))
     }
@@ -208,9 +220,9 @@ impl RedeemToken {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };
         check_addresses(addresses)?;
-        check_new_enough(cluster.version, max_version)?;
+        check_supports_cluster_version(cluster.version, max_version)?;
         check_mutually_reachable(tx, addresses)?;
-        let id = match reserved(tx.state(), &self.spki).map(|key| &key.identity) {
+        let id = match find_reserved_key(tx.state(), &self.spki).map(|key| &key.identity) {
             Some(Actor::Node(id)) => *id,
             _ => cluster.next_node,
         };
@@ -226,7 +238,7 @@ impl RedeemToken {
             joined_at,
             removed: false,
         }));
-        tx.event(EventKind::NodeJoined, &format!("node {id}"));
+        tx.emit_event(EventKind::NodeJoined, &format!("node {id}"));
         Ok((Actor::Node(id), id.to_string()))
     }
 
@@ -244,7 +256,7 @@ impl RedeemToken {
             }
         };
         if tx.state().user(&name).is_some() {
-            return Err(name_taken("user", name.as_str()));
+            return Err(name_taken_error("user", name.as_str()));
         }
         let created_at = tx.now();
         tx.put(Row::User(UserRecord {
@@ -252,15 +264,16 @@ impl RedeemToken {
             created_at,
             removed: false,
             roles: token.roles.clone(),
+            // How many times rights have been taken away from the user.
             demotions: 0,
         }));
-        tx.event(EventKind::UserJoined, &format!("user {name}"));
+        tx.emit_event(EventKind::UserJoined, &format!("user {name}"));
         Ok((Actor::User(name.clone()), name.to_string()))
     }
 }
 
-/// Moves runners that are pinned to a removed host of the same name to the new host. A reinstalled machine joins under its old name, and
-/// the user meant that machine.
+/// Pins runners to the new host if they were pinned (restricted) to a removed host of the same name. A reinstalled machine joins
+/// under its old name, and the user who pinned a runner meant that machine.
 fn repin_runners(tx: &mut Tx<'_>, id: HostId, name: &HostName) {
     let is_predecessor = |host: &&HostRecord| host.state == HostState::Removed && host.name == *name;
     let old_ids: BTreeSet<_> = tx.state().hosts().filter(is_predecessor).map(|host| Some(host.id)).collect();
@@ -273,129 +286,133 @@ fn repin_runners(tx: &mut Tx<'_>, id: HostId, name: &HostName) {
     }
 }
 
-/// Refuses a node with a loopback address if another node has a remote one, or the reverse, since they could not connect to each other
-/// (rule P21).
+/// Refuses a joining node if its address is loopback while another node's address is not, or the reverse. The two nodes could not
+/// connect to each other (rule P21).
 fn check_mutually_reachable(tx: &Tx<'_>, addresses: &NodeAddresses) -> Result<(), Rejected> {
     let reach = Reach::of(addresses);
-    let Some(other) = other_reach(tx, reach, None) else { return Ok(()) };
-    let (here, there) = (&addresses.raft, &other.addresses.raft);
-    let (message, next) = match reach {
+    let Some(other) = find_node_with_other_reach(tx, reach, None) else { return Ok(()) };
+    let (joiner_address, other_address) = (&addresses.raft, &other.addresses.raft);
+    let (message, advice) = match reach {
         Reach::Loopback => (
-            format!("{here} is loopback, and node {} at {there} could not dial it", other.id),
+            format!(
+                "{joiner_address} is loopback, and node {} at {other_address} could not dial it",
+                other.id
+            ),
             "join with `--advertise HOST`, a name or address that the others reach".to_owned(),
         ),
         Reach::Remote => (
-            format!("node {} advertises {there}, which {here} could not dial", other.id),
+            format!("node {} advertises {other_address}, which {joiner_address} could not dial", other.id),
             format!("restart node {} with `stratavored run --advertise HOST` first", other.id),
         ),
     };
-    Err(Rejected::new(Code::LoopbackAddress, message, next).field("addresses"))
+    Err(Rejected::new(Code::LoopbackAddress, message, advice).with_field("addresses"))
 }
 
-fn unusable(code: Code, token: &TokenRecord, what: &str) -> Rejected {
-    let next = format!("make a new one with `stratavore token create --role {}`", token.role.as_str());
-    Rejected::new(code, format!("token {} {what}", token.id), next)
+fn unusable_token_error(code: Code, token: &TokenRecord, problem: &str) -> Rejected {
+    let advice = format!("make a new one with `stratavore token create --role {}`", token.role.as_str());
+    Rejected::new(code, format!("token {} {problem}", token.id), advice)
 }
 
-fn name_taken(what: &str, name: &str) -> Rejected {
-    let message = format!("there is a {what} called {name}");
-    let option = if what == "user" { "--user" } else { "--name" };
-    Rejected::new(Code::NameTaken, message, format!("choose another name with {option}")).field("name")
+fn name_taken_error(kind: &str, name: &str) -> Rejected {
+    let message = format!("there is a {kind} called {name}");
+    let option = if kind == "user" { "--user" } else { "--name" };
+    Rejected::new(Code::NameTaken, message, format!("choose another name with {option}")).with_field("name")
 }
 
-fn check_below_limit(what: &str, present: usize, max: usize) -> Result<(), Rejected> {
-    if present < max {
+fn check_below_limit(plural_noun: &str, count: usize, max: usize) -> Result<(), Rejected> {
+    if count < max {
         return Ok(());
     }
-    let message = format!("the cluster has {max} {what}, the most it holds");
-    Err(Rejected::new(Code::TooMany, message, format!("remove {what} that are gone")))
+    let message = format!("the cluster has {max} {plural_noun}, the most it holds");
+    Err(Rejected::new(Code::TooMany, message, format!("remove {plural_noun} that are gone")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::lab::Lab;
-    use crate::limits::{USERS_MAX, USERS_MAX_BEFORE};
+    use crate::limits::{USERS_MAX, USERS_MAX_BEFORE_VERSION_6};
     use crate::token::TTL_MS_DEFAULT;
     use crate::{Command, NEWEST_CLUSTER_VERSION};
 
     #[test]
     fn one_token_admits_one_key() {
         let mut lab = Lab::new();
-        let token = lab.token(Role::User);
+        let token = lab.create_token(Role::User);
         let redeem = lab.redeem_command(token, Joiner::User { name: Some("bob".parse().unwrap()) });
         let first = lab.as_node(Command::RedeemToken(redeem.clone())).unwrap();
         // A retry with the same key gets the same reply, even after the token has expired.
-        lab.pass(TTL_MS_DEFAULT * 2);
+        lab.advance_clock(TTL_MS_DEFAULT * 2);
         assert_eq!(lab.as_node(Command::RedeemToken(redeem.clone())).unwrap(), first);
         let other = RedeemToken { spki: [77; 32], ..redeem };
         assert_eq!(lab.as_node(Command::RedeemToken(other)).unwrap_err().code, Code::TokenUsed);
-        assert_eq!(lab.events_of(EventKind::UserJoined), 2, "the admin and bob");
+        assert_eq!(lab.events_of(EventKind::UserJoined), 2, "only the admin and bob have joined");
     }
 
     #[test]
     fn a_reinstalled_host_takes_over_runners_pinned_to_its_name() {
         let mut lab = Lab::new();
-        lab.host("b", 4);
-        lab.host("a", 4);
+        lab.add_connected_host("b", 4);
+        lab.add_connected_host("a", 4);
         lab.create_project("web", 9).unwrap();
-        let mut pinned = || {
+        let mut launch_pinned = || {
             let mut launch = lab.launch_command("web", 1);
             launch.spec.host = "a".into();
             let id = launch.ids[0];
-            lab.user(Command::Launch(launch)).unwrap();
+            lab.apply_as_admin(Command::Launch(launch)).unwrap();
             id
         };
-        let (waiting, ended) = (pinned(), pinned());
+        let (waiting, ended) = (launch_pinned(), launch_pinned());
         lab.kill(&[ended], false).unwrap();
         lab.remove_host("a").unwrap();
-        let reinstalled = lab.host("a", 4);
+        let reinstalled = lab.add_connected_host("a", 4);
         lab.assign(waiting, reinstalled).unwrap();
         lab.restart(ended).unwrap();
         lab.assign(ended, reinstalled).unwrap();
     }
 
     #[test]
-    fn p22_more_users_may_join_once_the_version_says_so() {
-        for (version, bound) in [(5, USERS_MAX_BEFORE), (VERSION_6, USERS_MAX)] {
-            assert_eq!(users_max(crate::lab::founded_at(version).state.cluster()), bound);
+    fn p22_cluster_version_6_raises_the_limit_of_users() {
+        for (version, limit) in [(5, USERS_MAX_BEFORE_VERSION_6), (VERSION_6, USERS_MAX)] {
+            assert_eq!(users_max(crate::lab::lab_at_cluster_version(version).state.cluster()), limit);
         }
     }
 
     #[test]
     fn each_kind_of_invalid_token_has_its_own_error() {
         let mut lab = Lab::new();
-        let token = lab.token(Role::User);
-        let good = lab.redeem_command(token, Joiner::User { name: None });
-        let mut refused = |change: &dyn Fn(&mut RedeemToken)| {
-            let mut redeem = good.clone();
+        let token = lab.create_token(Role::User);
+        let valid = lab.redeem_command(token, Joiner::User { name: None });
+        let mut error_code_after = |change: &dyn Fn(&mut RedeemToken)| {
+            let mut redeem = valid.clone();
             change(&mut redeem);
             lab.as_node(Command::RedeemToken(redeem)).unwrap_err().code
         };
-        assert_eq!(refused(&|r| r.secret_sha256 = [0; 32]), Code::TokenUnknown);
-        assert_eq!(refused(&|r| r.token = "0000000000".parse().unwrap()), Code::TokenUnknown);
+        assert_eq!(error_code_after(&|r| r.secret_sha256 = [0; 32]), Code::TokenUnknown);
+        assert_eq!(error_code_after(&|r| r.token = "0000000000".parse().unwrap()), Code::TokenUnknown);
         let (addresses, version) = (NodeAddresses::default(), String::new());
         let node = Joiner::Node { addresses, version, max_version: NEWEST_CLUSTER_VERSION };
-        assert_eq!(refused(&|r| r.joiner = node.clone()), Code::TokenRole);
-        assert_eq!(refused(&|r| r.spki = [1; 32]), Code::IdTaken);
-        lab.pass(TTL_MS_DEFAULT);
-        assert_eq!(lab.as_node(Command::RedeemToken(good)).unwrap_err().code, Code::TokenExpired);
+        assert_eq!(error_code_after(&|r| r.joiner = node.clone()), Code::TokenRole);
+        // This key already belongs to the first node.
+        assert_eq!(error_code_after(&|r| r.spki = [1; 32]), Code::IdTaken);
+        lab.advance_clock(TTL_MS_DEFAULT);
+        assert_eq!(lab.as_node(Command::RedeemToken(valid)).unwrap_err().code, Code::TokenExpired);
     }
 
     #[test]
     fn a_refusal_does_not_consume_the_token() {
         let mut lab = Lab::new();
-        let token = lab.token(Role::User);
+        let token = lab.create_token(Role::User);
         assert_eq!(lab.join_user(token, "admin").unwrap_err().code, Code::NameTaken);
         lab.join_user(token, "bob").unwrap();
     }
 
     #[test]
-    fn the_tokens_labels_win() {
+    fn labels_of_the_token_override_labels_of_the_host() {
         let mut lab = Lab::new();
         let mut create = lab.token_command(Role::Host);
         create.labels.insert("zone".into(), "trusted".into());
-        lab.user(Command::CreateToken(create.clone())).unwrap();
+        lab.apply_as_admin(Command::CreateToken(create.clone())).unwrap();
         let id = lab.fresh_host_id();
         let labels = Labels::from([("zone".into(), "claimed".into()), ("gpu".into(), "1".into())]);
         let joiner = Joiner::Host { id, name: None, labels, slots: 0 };
@@ -410,44 +427,48 @@ mod tests {
     fn p21_nodes_that_cannot_reach_each_other_are_refused_with_advice() {
         let mut lab = Lab::new();
         let join = |lab: &mut Lab, raft: &str| {
-            let token = lab.token(Role::Node);
+            let token = lab.create_token(Role::Node);
             let addresses = NodeAddresses { raft: raft.into(), ..NodeAddresses::default() };
             let joiner = Joiner::Node { addresses, version: "1".into(), max_version: NEWEST_CLUSTER_VERSION };
             let redeem = lab.redeem_command(token, joiner);
             lab.as_node(Command::RedeemToken(redeem))
         };
-        let set = |lab: &mut Lab, raft: &str| {
+        let set_node_1_address = |lab: &mut Lab, raft: &str| {
             let addresses = NodeAddresses { raft: raft.into(), ..NodeAddresses::default() };
-            let set = crate::command::SetNodeAddress {
+            let command = crate::command::SetNodeAddress {
                 node: NodeId(1),
                 addresses,
                 version: String::new(),
                 max_version: NEWEST_CLUSTER_VERSION,
             };
-            lab.as_node(Command::SetNodeAddress(set))
+            lab.as_node(Command::SetNodeAddress(command))
         };
-        set(&mut lab, "127.0.0.1:50053").unwrap();
+        set_node_1_address(&mut lab, "127.0.0.1:50053").unwrap();
         let refused = join(&mut lab, "10.0.0.2:50053").unwrap_err();
         assert_eq!(refused.code, Code::LoopbackAddress);
         assert!(refused.next.contains("restart node 1 with"), "{}", refused.next);
         join(&mut lab, "[::1]:50054").unwrap();
         join(&mut lab, "localhost:50055").unwrap();
-        set(&mut lab, "10.0.0.1:50053").unwrap();
-        assert_eq!(set(&mut lab, "127.0.0.1:50053").map(drop), Ok(()), "the others are loopback still");
+        set_node_1_address(&mut lab, "10.0.0.1:50053").unwrap();
+        assert_eq!(
+            set_node_1_address(&mut lab, "127.0.0.1:50053").map(drop),
+            Ok(()),
+            "the other nodes still have loopback addresses"
+        );
         let mut lab = Lab::new();
-        set(&mut lab, "node1.example:50053").unwrap();
+        set_node_1_address(&mut lab, "node1.example:50053").unwrap();
         let refused = join(&mut lab, "0.0.0.0:50053").unwrap_err();
         assert_eq!(refused.code, Code::LoopbackAddress);
         assert!(refused.next.contains("--advertise"), "{}", refused.next);
         join(&mut lab, "10.0.0.2:50053").unwrap();
-        assert_eq!(set(&mut lab, "127.0.0.1:50053").unwrap_err().code, Code::LoopbackAddress);
+        assert_eq!(set_node_1_address(&mut lab, "127.0.0.1:50053").unwrap_err().code, Code::LoopbackAddress);
     }
 
     #[test]
     fn node_ids_count_up() {
         let mut lab = Lab::new();
         for expected in ["2", "3"] {
-            let token = lab.token(Role::Node);
+            let token = lab.create_token(Role::Node);
             let addresses = NodeAddresses::default();
             let joiner = Joiner::Node { addresses, version: "1".into(), max_version: NEWEST_CLUSTER_VERSION };
             let redeem = lab.redeem_command(token, joiner);

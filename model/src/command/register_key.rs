@@ -1,7 +1,7 @@
-//! The replicated command `RegisterKey` registers a new key for a node, host or user that renews its certificate. A key is identified by
-//! the hash of its SubjectPublicKeyInfo (`spki`).
+//! The replicated command `RegisterKey` registers a new public key for a node, host or user that renews its certificate. A key is
+//! identified by the hash of its SubjectPublicKeyInfo (`spki`).
 
-use super::init_cluster::register;
+use super::init_cluster::register_public_key;
 use crate::cluster::NodeRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::host::HostRecord;
@@ -10,11 +10,12 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Registers another key for the sender of this command. The keys `present` and `new` stay valid; the sender's others are revoked.
+/// Registers another key for the sender of this command. Afterwards only `current` and `new` are valid: the sender's other keys
+/// are marked as removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterKey {
-    /// The key that the caller authenticated with.
-    pub present: SpkiHash,
+    /// The key that the sender authenticated with.
+    pub current: SpkiHash,
     /// The key to register.
     pub new: SpkiHash,
 }
@@ -29,21 +30,22 @@ impl CommandHandler for RegisterKey {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let identity = tx.actor.clone();
-        let valid = |key: &KeyRecord| key.identity == identity && !key.removed;
-        if !tx.state().key(&self.present).is_some_and(valid) {
+        let is_valid_for_sender = |key: &KeyRecord| key.identity == identity && !key.removed;
+        if !tx.state().key(&self.current).is_some_and(is_valid_for_sender) {
             let message = format!("the current key is not valid for {identity}");
             return Err(Rejected::new(Code::IdentityRemoved, message, "join again with a new token"));
         }
-        if tx.state().key(&self.new).is_some_and(valid) {
+        // The new key is already registered, for example because this command is a retry.
+        if tx.state().key(&self.new).is_some_and(is_valid_for_sender) {
             return Ok(Success::done(Reply::Done));
         }
-        let older = tx.state().keys_of(&identity).filter(|key| key.spki != self.present && !key.removed);
-        let older: Vec<_> = older.cloned().collect();
-        for key in older {
+        let other_keys = tx.state().keys_of(&identity).filter(|key| key.spki != self.current && !key.removed);
+        let other_keys: Vec<_> = other_keys.cloned().collect();
+        for key in other_keys {
             tx.put(Row::Key(KeyRecord { removed: true, ..key }));
         }
         let join_token = None;
-        register(tx, self.new, identity.clone(), join_token)?;
+        register_public_key(tx, self.new, identity.clone(), join_token)?;
         match identity {
             Actor::Host(id) => {
                 if let Some(host) = tx.state().host(id).cloned() {
@@ -65,22 +67,24 @@ impl CommandHandler for RegisterKey {
 mod tests {
     use super::*;
     use crate::lab::Lab;
-    use crate::query::{Admission, admission};
+    use crate::query::{Admission, check_admission};
     use crate::{Code, Command};
 
     #[test]
     fn the_two_newest_keys_are_valid() {
+        // `Lab` is a state machine for tests. The host is named "a" and has a capacity of 4. `as_host` sends a command from it.
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", 4);
         let first = lab.state.host(host).unwrap().spki;
-        let renew = |present, new| Command::RegisterKey(RegisterKey { present, new });
+        let renew = |current, new| Command::RegisterKey(RegisterKey { current, new });
         lab.as_host(host, renew(first, [81; 32])).unwrap();
+        // A retry succeeds too.
         lab.as_host(host, renew(first, [81; 32])).unwrap();
         lab.as_host(host, renew([81; 32], [82; 32])).unwrap();
-        let ask = |spki: &SpkiHash| admission(&lab.state, spki, &Actor::Host(host));
-        assert_eq!(ask(&first), Admission::Removed);
-        assert_eq!(ask(&[81; 32]), Admission::Admitted);
-        assert_eq!(ask(&[82; 32]), Admission::Admitted);
+        let admission_of = |spki: &SpkiHash| check_admission(&lab.state, spki, &Actor::Host(host));
+        assert_eq!(admission_of(&first), Admission::Removed);
+        assert_eq!(admission_of(&[81; 32]), Admission::Admitted);
+        assert_eq!(admission_of(&[82; 32]), Admission::Admitted);
         assert_eq!(lab.state.host(host).unwrap().spki, [82; 32]);
         let refused = lab.as_host(host, renew(first, [83; 32])).unwrap_err();
         assert_eq!(refused.code, Code::IdentityRemoved);
@@ -89,13 +93,14 @@ mod tests {
     #[test]
     fn an_identity_cannot_use_the_key_of_another() {
         let mut lab = Lab::new();
-        let (a, b) = (lab.host("a", 4), lab.host("b", 4));
+        let (a, b) = (lab.add_connected_host("a", 4), lab.add_connected_host("b", 4));
         let key_of = |lab: &Lab, id| lab.state.host(id).unwrap().spki;
-        let (present, new) = (key_of(&lab, a), key_of(&lab, b));
-        let refused = lab.as_host(a, Command::RegisterKey(RegisterKey { present, new })).unwrap_err();
+        let (key_a, key_b) = (key_of(&lab, a), key_of(&lab, b));
+        let refused =
+            lab.as_host(a, Command::RegisterKey(RegisterKey { current: key_a, new: key_b })).unwrap_err();
         assert_eq!(refused.code, Code::IdTaken);
-        let swapped = RegisterKey { present: new, new: [84; 32] };
-        let refused = lab.as_host(a, Command::RegisterKey(swapped)).unwrap_err();
+        let with_key_of_b = RegisterKey { current: key_b, new: [84; 32] };
+        let refused = lab.as_host(a, Command::RegisterKey(with_key_of_b)).unwrap_err();
         assert_eq!(refused.code, Code::IdentityRemoved);
     }
 }

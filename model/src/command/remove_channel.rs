@@ -1,16 +1,17 @@
-//! The replicated command `RemoveChannel`, behind `stratavore notify remove`. A channel is one person's way of being notified, such as a
-//! webhook or an e-mail address.
+//! The replicated command `RemoveChannel`, which implements `stratavore notify remove`. A channel is a destination for one
+//! person's notifications, such as a webhook or an e-mail address.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::id::UserName;
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::tx::Tx;
 
-/// Removes a channel. Its undelivered messages are dropped, and the answer buttons and links in its sent messages stop working.
+/// Removes a channel. Its undelivered notifications are dropped. Notifications that were already sent can contain buttons or
+/// links for answering a coding agent's question; these stop working.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveChannel {
     pub owner: UserName,
@@ -20,10 +21,11 @@ pub struct RemoveChannel {
 impl CommandHandler for RemoveChannel {
     const NAME: &'static str = "remove_channel";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // Nodes that support only earlier cluster versions do not know this command.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -32,8 +34,7 @@ impl CommandHandler for RemoveChannel {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // `known` looks the channel up, and refuses the command if there is none.
-        let id = crate::channel::known(tx.state(), &self.owner, &self.name)?.id.clone();
+        let id = crate::channel::require_by_name(tx.state(), &self.owner, &self.name)?.id.clone();
         tx.remove(RowKey::Channel(id));
         Ok(Success::done(Reply::Done))
     }

@@ -1,38 +1,38 @@
-//! The replicated command `RemoveHost`, behind `stratavore hosts remove` (rule P18 in docs/protocol.md).
+//! The replicated command `RemoveHost`, which implements `stratavore hosts remove` (rule P18 in docs/protocol.md).
 //!
-//! When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A
-//! runner's hold is how long it may keep running while its host has no contact with the leader. A fence is the leader's declaration that
-//! runners on a silent host are dead, so that they may start elsewhere. The fence is said to cover those runners.
+//! A *runner* is a process that the cluster runs on a host, and an *epoch* is one start of a runner. A runner's policy says what
+//! happens when its host loses contact with the leader. A `keep` runner keeps running and is never replaced. A `stop` runner
+//! stops after a time called its *hold*. Once the hold has passed, the leader *fences* the runner: it declares the runner dead,
+//! so that the runner can start elsewhere.
 //!
-//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced.
-//!
-//! After the cluster was restored from a backup, a host is unlisted until it has reported all its runners. A forgotten host is one that
-//! joined after that backup was made.
+//! A host is *forgotten* if the cluster was restored from a backup that was made before the host joined. When such a host tries
+//! to connect, the cluster creates a record for it, but does not register its key.
 
 use serde::Serialize;
 
-use super::init_cluster::register;
+use super::init_cluster::register_public_key;
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::end::version_5;
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::identity::{Actor, KeyRecord};
-use crate::lease::{effective_policy, update_sole_host_lease, waits_for_reboot};
-use crate::lifecycle::{LOST_WITH_HOST, close_epoch, mark_lost};
+use crate::lease::{awaits_reboot_confirmation, effective_policy, update_sole_host_lease};
+use crate::lifecycle::{LOST_WITH_HOST, end_epoch_without_report, mark_lost};
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected};
 use crate::restart::{BACKOFF_MAX_MS, RESTART_BACKOFF};
 use crate::row::Row;
-use crate::runner::{Lost, OnDisconnect, RunnerRecord, RunnerState};
+use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// Removes a host: its keys stop working immediately.
+/// Removes a host. The keys with which it authenticates stop working immediately.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveHost {
     /// Name or id.
     pub host: String,
-    /// Remove it even if it has live runners. `keep` runners then end as `lost_with_host`, and `stop` runners are fenced after their hold.
+    /// Remove the host even if it has runners that have not ended. `keep` runners then end with the reason `lost_with_host`, and
+    /// `stop` runners are fenced after their hold.
     pub force: bool,
 }
 
@@ -41,7 +41,7 @@ impl CommandHandler for RemoveHost {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -53,71 +53,85 @@ impl CommandHandler for RemoveHost {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
-        let live = runners.iter().filter(|runner| runner.is_live()).count();
-        let forgotten = tx.state().is_forgotten(&host);
-        if forgotten && host.unlisted && !self.force {
+        let live_count = runners.iter().filter(|runner| runner.is_live()).count();
+        let is_forgotten = tx.state().is_forgotten(&host);
+        // `unlisted` means that the host has not reported all its runners since the restore.
+        if is_forgotten && host.unlisted && !self.force {
             let message = format!(
-                "host {} has not reported its runners: it joined after the state that was restored",
+                "host {} has not reported its runners: it joined after the restored backup was made",
                 host.name
             );
-            let next = "let it join again with `stratavore-agent join --again`, or declare it dead with `stratavore hosts \
+            let advice = "let it join again with `stratavore-agent join --again`, or declare it dead with `stratavore hosts \
                         declare-dead`, or remove it with --force";
-            return Err(Rejected::new(Code::HostHasRunners, message, next).field("host"));
+            return Err(Rejected::new(Code::HostHasRunners, message, advice).with_field("host"));
         }
-        if live > 0 && !self.force {
-            let message = format!("host {} has {live} live runners", host.name);
-            let next = "stop them first, or end them with --force";
-            return Err(Rejected::new(Code::HostHasRunners, message, next).field("host"));
+        if live_count > 0 && !self.force {
+            let message = format!("host {} has {live_count} live runners", host.name);
+            let advice = "stop them first, or end them with --force";
+            return Err(Rejected::new(Code::HostHasRunners, message, advice).with_field("host"));
         }
-        let is_silent = host.state != HostState::Ready;
+        let is_disconnected = host.state != HostState::Ready;
         for runner in runners {
-            release_from_removed_host(tx, runner, is_silent);
+            release_from_removed_host(tx, runner, is_disconnected);
         }
-        if forgotten {
-            // A forgotten host has no key row. Add one to revoke, so that the host is told of its removal and stops its runners (rule P18).
-            register(tx, host.spki, Actor::Host(id), None)?;
+        if is_forgotten {
+            // The restored state lacks the key of a forgotten host. Register the key so that it can be revoked: then the host is
+            // told of its removal and stops its runners (rule P18).
+            register_public_key(tx, host.spki, Actor::Host(id), None)?;
         }
         revoke_keys(tx, &Actor::Host(id));
-        tx.host_event(EventKind::HostRemoved, &host, "");
-        let since = tx.now();
-        // Runners still to be fenced are fenced under the host epoch that ends here.
-        let fenced = host.host_epoch.or(host.fenced);
+        tx.emit_host_event(EventKind::HostRemoved, &host, "");
+        // A *host epoch* is unrelated to a runner's epoch. It is one period during which the host is admitted to the cluster, and
+        // the removal ends the current period. The field `fenced` holds the host epoch that ended last. The leader must refer to
+        // that host epoch when it later fences the host's `stop` runners.
+        let last_host_epoch = host.host_epoch.or(host.fenced);
         tx.put_host(HostRecord {
             state: HostState::Removed,
             host_epoch: None,
-            fenced,
-            gateway: None,
+            fenced: last_host_epoch,
+            gateway: None, // The node that the host last connected to.
             unlisted: false,
             draining: false,
-            since,
+            since: tx.now(),
             ..host
         });
-        // If only one host is left, its runners can move nowhere and need no deadlines any more (rule P13).
+        // A host counts as present while its *lease* lasts. If only one host is left, its runners cannot move elsewhere. Its
+        // lease then becomes unbounded, which means that its `stop` runners no longer stop after their hold (rule P13).
         update_sole_host_lease(tx);
-        Ok(Success::host(id))
+        Ok(Success::with_host_id(id))
     }
 }
 
-/// Handles one runner of the removed host (rule P18). If a fence can still cover the runner, it is marked as lost until then.
-/// Otherwise it ends now. If the host is `silent`, the operator is trusted that nothing runs there. A connected host needs up to the hold
-/// to stop the runner, so a restart is delayed that long.
-fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, silent: bool) {
-    if !tx.state().is_at(VERSION_6) {
+/// Handles one runner of the removed host (rule P18). If the runner can be fenced, it is marked as lost and waits for the fence.
+/// Otherwise its epoch ends now.
+///
+/// A runner whose epoch ends now might be queued for a restart. An example is a runner that asked for `stop`, but is treated as
+/// `keep` because its host cannot reliably kill it (rule P11). Every runner on a host has a hold, whatever its policy. If the
+/// host is connected, the restart is delayed by that hold, because the host can take that long to stop the runner. If the host is
+/// disconnected, no delay is added: the removal counts as the operator's assurance that nothing runs there.
+fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, is_disconnected: bool) {
+    // Until the cluster is upgraded to version 6, it keeps the previous release's behaviour, so that all nodes decide alike.
+    if !tx.state().is_version_at_least(VERSION_6) {
         return version_5::release_from_removed_host(tx, runner);
     }
-    let awaits_fence =
-        effective_policy(tx.state(), &runner) == OnDisconnect::Stop || waits_for_reboot(tx.state(), &runner);
+    // A runner also waits if the only evidence of its end is that its host has reported a reboot. That report might come from a
+    // clone of the machine, while the original still runs the runner (rule P8).
+    let awaits_fence = effective_policy(tx.state(), &runner) == OnDisconnect::Stop
+        || awaits_reboot_confirmation(tx.state(), &runner);
     if runner.is_live() && awaits_fence {
-        return mark_lost(tx, runner, Lost::HostRemoved);
+        return mark_lost(tx, runner, LostReason::HostRemoved);
     }
     let (id, was_live) = (runner.id, runner.is_live());
     let hold_ms = runner.hold_ms.min(BACKOFF_MAX_MS);
-    close_epoch(tx, runner, LOST_WITH_HOST);
-    let queued =
-        tx.state().runner(id).filter(|runner| was_live && !silent && runner.state == RunnerState::Pending);
-    if let Some(runner) = queued.cloned() {
-        let retry = runner.retry.clone().map(|retry| retry.after(tx.now(), hold_ms));
-        // A runner that is not admitted waits for its project's quota, and keeps that as its reason.
+    end_epoch_without_report(tx, runner, LOST_WITH_HOST);
+    let requeued = tx
+        .state()
+        .runner(id)
+        .filter(|runner| was_live && !is_disconnected && runner.state == RunnerState::Pending);
+    if let Some(runner) = requeued.cloned() {
+        let retry = runner.retry.clone().map(|retry| retry.with_delay(tx.now(), hold_ms));
+        // `reason` tells the user why the runner is pending. `admitted` means that the runner fits within its project's quota of
+        // runners. Such a runner waits only for the delay. Any other runner still waits for the quota, so its reason stays.
         let reason = if runner.admitted { RESTART_BACKOFF.into() } else { runner.reason.clone() };
         tx.put_runner(RunnerRecord { retry, reason, ..runner });
     }
@@ -134,60 +148,69 @@ pub(super) fn revoke_keys(tx: &mut Tx<'_>, identity: &Actor) {
 mod tests {
     use super::*;
     use crate::Command;
-    use crate::lab::{HOLD_NOT_WAITED, HOLD_WAITED, Lab};
-    use crate::query::{Admission, admission, desired};
+    use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_JUST_TOO_SHORT_MS};
+    use crate::query::{Admission, check_admission, desired_set};
 
-    fn remove(force: bool) -> Command {
+    fn remove_host_a(force: bool) -> Command {
         Command::RemoveHost(RemoveHost { host: "a".into(), force })
     }
 
     #[test]
-    fn live_runners_need_force_and_end_with_the_host() {
+    fn removing_a_host_with_live_runners_needs_force_and_ends_them() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 1).unwrap();
         let runners = lab.launch("web", 2);
         let epoch = lab.assign(runners[0], host).unwrap();
-        lab.report(host, vec![lab.observed(runners[0], epoch, 1, RunnerState::Running)]).unwrap();
-        assert_eq!(lab.user(remove(false)).unwrap_err().code, Code::HostHasRunners);
-        lab.user(remove(true)).unwrap();
+        lab.report(host, vec![lab.build_observation(runners[0], epoch, 1, RunnerState::Running)]).unwrap();
+        assert_eq!(lab.apply_as_admin(remove_host_a(false)).unwrap_err().code, Code::HostHasRunners);
+        lab.apply_as_admin(remove_host_a(true)).unwrap();
         let record = lab.state.runner(runners[0]).unwrap();
         assert_eq!((record.state, record.reason.as_str()), (RunnerState::Failed, "lost_with_host"));
-        assert!(lab.state.runner(runners[1]).unwrap().admitted, "its quota place is free");
-        assert!(desired(&lab.state, host).is_empty());
+        assert!(
+            lab.state.runner(runners[1]).unwrap().admitted,
+            "the second runner takes the first one's place in the quota"
+        );
+        assert!(desired_set(&lab.state, host).is_empty());
     }
 
     #[test]
-    fn p18_kept_runners_end_with_the_host_and_the_others_by_fence() {
+    fn p18_keep_runners_end_at_the_removal_and_stop_runners_when_fenced() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, b) = lab.two_hosts(4);
-        lab.host("c", 1);
-        let (kept, _) = lab.placed(a, OnDisconnect::Keep, true);
-        let (stopped, _) = lab.placed(a, OnDisconnect::Stop, true);
-        lab.user(remove(true)).unwrap();
-        assert_eq!(lab.state.runner(kept).unwrap().reason, "lost_with_host");
-        let record = lab.state.runner(stopped).unwrap();
-        assert_eq!((record.state, record.lost), (RunnerState::Running, Some(Lost::HostRemoved)));
-        assert!(lab.assign(stopped, b).is_err(), "it may live until its deadline");
-        assert_eq!(lab.fence(a, HOLD_NOT_WAITED, &[stopped]).unwrap_err().code, Code::NotCoverable);
-        lab.fence(a, HOLD_WAITED, &[stopped]).unwrap();
+        lab.add_connected_host("c", 1);
+        let (keep_runner, _) = lab.place_runner(a, OnDisconnect::Keep, true);
+        let (stop_runner, _) = lab.place_runner(a, OnDisconnect::Stop, true);
+        lab.apply_as_admin(remove_host_a(true)).unwrap();
+        assert_eq!(lab.state.runner(keep_runner).unwrap().reason, "lost_with_host");
+        let record = lab.state.runner(stop_runner).unwrap();
+        assert_eq!((record.state, record.lost), (RunnerState::Running, Some(LostReason::HostRemoved)));
+        assert!(
+            lab.assign(stop_runner, b).is_err(),
+            "the runner might still be running until its hold has passed"
+        );
+        assert_eq!(
+            lab.fence(a, WAIT_JUST_TOO_SHORT_MS, &[stop_runner]).unwrap_err().code,
+            Code::NotCoverable
+        );
+        lab.fence(a, HOLD_EXPIRED_MS, &[stop_runner]).unwrap();
         assert_eq!(lab.state.host(a).unwrap().state, HostState::Removed);
-        lab.assign(stopped, b).unwrap();
+        lab.assign(stop_runner, b).unwrap();
     }
 
     #[test]
     fn removal_revokes_the_key_and_frees_the_name() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
+        let host = lab.add_connected_host("a", 4);
         let spki = lab.state.host(host).unwrap().spki;
-        assert_eq!(admission(&lab.state, &spki, &Actor::Host(host)), Admission::Admitted);
-        lab.user(remove(false)).unwrap();
-        assert_eq!(admission(&lab.state, &spki, &Actor::Host(host)), Admission::Removed);
-        assert_eq!(lab.user(remove(false)).unwrap_err().code, Code::HostNotFound);
+        assert_eq!(check_admission(&lab.state, &spki, &Actor::Host(host)), Admission::Admitted);
+        lab.apply_as_admin(remove_host_a(false)).unwrap();
+        assert_eq!(check_admission(&lab.state, &spki, &Actor::Host(host)), Admission::Removed);
+        assert_eq!(lab.apply_as_admin(remove_host_a(false)).unwrap_err().code, Code::HostNotFound);
         let connect = lab.connect_command(host, "boot-a", 2, None, vec![]);
         let refused = lab.as_host(host, Command::HostConnect(connect)).unwrap_err();
         assert_eq!(refused.code, Code::IdentityRemoved);
-        assert_ne!(lab.host("a", 4), host);
+        assert_ne!(lab.add_connected_host("a", 4), host);
     }
 }

@@ -1,5 +1,5 @@
-//! The replicated command `RemoveNode`, behind `stratavore cluster remove`. It removes the row and keys of a node that has been taken out
-//! of the Raft voters (rule P21 in docs/protocol.md).
+//! The replicated command `RemoveNode`, behind `stratavore cluster remove`. It marks a node as removed and revokes its TLS keys,
+//! after the node has been taken out of the Raft voters (rule P21 in docs/protocol.md).
 
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ use super::remove_host::revoke_keys;
 use super::reserve_node::is_reserved;
 use crate::audit::Arguments;
 use crate::cluster::NodeRecord;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::Actor;
@@ -16,8 +16,10 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Removes a node: its keys stop working immediately, and its id is never reused. It also accepts a node id that is reserved for restoring
-/// a backup, so that the key in a stolen backup can be revoked.
+/// Removes a node: its keys stop working immediately, and its id is never reused.
+///
+/// A node id can be *reserved* for the node that will restore a backup, and the backup then contains a key for that id. This
+/// command also accepts a reserved id, so that the key in a stolen backup can be revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveNode {
     pub node: NodeId,
@@ -28,7 +30,7 @@ impl CommandHandler for RemoveNode {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -39,8 +41,8 @@ impl CommandHandler for RemoveNode {
         let node = tx.state().node(self.node).filter(|node| !node.removed);
         let Some(node) = node.cloned() else {
             if self.is_reserved_for_restore(tx) {
-                self.revoke(tx);
-                tx.event(EventKind::NodeRemoved, &format!("node {}, which was reserved", self.node));
+                self.revoke_node_keys(tx);
+                tx.emit_event(EventKind::NodeRemoved, &format!("node {}, which was reserved", self.node));
                 return Ok(Success::done(Reply::Node(self.node)));
             }
             let message = format!("there is no node {}", self.node);
@@ -49,20 +51,25 @@ impl CommandHandler for RemoveNode {
         if tx.state().nodes().filter(|node| !node.removed).count() == 1 {
             let message = format!("node {} is the last one, and a cluster needs a node", self.node);
             let next = "let another node join first: `stratavore token create --role node`";
-            return Err(Rejected::new(Code::LastNode, message, next).field("node"));
+            return Err(Rejected::new(Code::LastNode, message, next).with_field("node"));
         }
-        self.revoke(tx);
-        tx.event(EventKind::NodeRemoved, &format!("node {}", self.node));
+        self.revoke_node_keys(tx);
+        tx.emit_event(EventKind::NodeRemoved, &format!("node {}", self.node));
         tx.put(Row::from(NodeRecord { removed: true, ..node }));
         Ok(Success::done(Reply::Node(self.node)))
     }
 }
 
 impl RemoveNode {
-    /// Revokes the node's keys. The node still knows the CA's key, so a removal by a user also marks the CA as one to replace.
-    /// A removal during a recovery or restore does not. The nodes that are dropped then may still run as the old cluster, and people must
-    /// be able to reach both the old and the new one (rule P1).
-    fn revoke(&self, tx: &mut Tx<'_>) {
+    /// Revokes the node's keys.
+    ///
+    /// A removed node still knows the private key of the cluster's certificate authority (CA). So if a user removes the node, the
+    /// CA is also marked for replacement.
+    ///
+    /// Nodes are also removed automatically, when the cluster is restored from a backup or recovered after losing its quorum.
+    /// The CA is not marked then. The removed nodes might still be running as a separate cluster, and people must be able to
+    /// reach both clusters (rule P1). A client that had switched to a new CA would no longer trust the removed nodes.
+    fn revoke_node_keys(&self, tx: &mut Tx<'_>) {
         revoke_keys(tx, &Actor::Node(self.node));
         if matches!(tx.actor, Actor::User(_)) {
             mark_ca_exposed(tx);
@@ -81,11 +88,11 @@ mod tests {
     use crate::cluster::NodeAddresses;
     use crate::command::{Joiner, SetNodeAddress};
     use crate::lab::Lab;
-    use crate::query::{Admission, admission};
+    use crate::query::{Admission, check_admission};
     use crate::{Command, NEWEST_CLUSTER_VERSION, Role};
 
     fn join(lab: &mut Lab) -> NodeId {
-        let token = lab.token(Role::Node);
+        let token = lab.create_token(Role::Node);
         let addresses = NodeAddresses::default();
         let joiner = Joiner::Node { addresses, version: "1".into(), max_version: NEWEST_CLUSTER_VERSION };
         let redeem = lab.redeem_command(token, joiner);
@@ -96,20 +103,22 @@ mod tests {
     }
 
     fn remove(lab: &mut Lab, node: NodeId) -> Result<Reply, Rejected> {
-        lab.user(Command::RemoveNode(RemoveNode { node }))
+        lab.apply_as_admin(Command::RemoveNode(RemoveNode { node }))
     }
 
     #[test]
     fn p21_removal_revokes_the_key_and_the_id_is_never_reused() {
+        // A `Lab` is the state of a test cluster that begins with one node.
         let mut lab = Lab::new();
         let second = join(&mut lab);
-        let spki = lab.state.node(second).unwrap().spki;
+        let key_hash = lab.state.node(second).unwrap().spki;
         assert_eq!(remove(&mut lab, second), Ok(Reply::Node(second)));
-        assert_eq!(admission(&lab.state, &spki, &Actor::Node(second)), Admission::Removed);
+        assert_eq!(check_admission(&lab.state, &key_hash, &Actor::Node(second)), Admission::Removed);
         assert_eq!(remove(&mut lab, second).unwrap_err().code, Code::NodeNotFound);
         let (addresses, version) = (NodeAddresses::default(), String::new());
-        let set = SetNodeAddress { node: second, addresses, version, max_version: NEWEST_CLUSTER_VERSION };
-        let refused = lab.apply(Actor::Node(second), None, Command::SetNodeAddress(set)).reply;
+        let set_address =
+            SetNodeAddress { node: second, addresses, version, max_version: NEWEST_CLUSTER_VERSION };
+        let refused = lab.apply(Actor::Node(second), None, Command::SetNodeAddress(set_address)).reply;
         assert_eq!(refused.rejected().unwrap().code, Code::IdentityRemoved);
         assert!(join(&mut lab) > second);
     }
@@ -118,11 +127,11 @@ mod tests {
     fn p18_the_reserved_key_of_a_stolen_backup_can_be_revoked() {
         let mut lab = Lab::new();
         let reserve = Command::ReserveNode(crate::command::ReserveNode { spki: [50; 32] });
-        let Ok(Reply::Node(reserved)) = lab.user(reserve) else { panic!("no reserved node") };
+        let Ok(Reply::Node(reserved)) = lab.apply_as_admin(reserve) else { panic!("no reserved node") };
         assert_eq!(
             remove(&mut lab, reserved),
             Ok(Reply::Node(reserved)),
-            "it is no member: none is left without it"
+            "a reserved id is not a member, so removing it is allowed even in a cluster of one node"
         );
         assert!(lab.state.key(&[50; 32]).unwrap().removed);
         assert_eq!(remove(&mut lab, reserved).unwrap_err().code, Code::NodeNotFound);

@@ -1,8 +1,8 @@
-//! The replicated command `RemovePolicy`, behind `stratavore inbox policy remove`. A policy automatically allows or denies an agent
-//! program's requests to use a tool.
+//! The replicated command `RemovePolicy`, which `stratavore inbox policy remove` sends. A *policy* is a rule that automatically
+//! allows or denies a coding agent's requests to use a tool.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
@@ -20,7 +20,7 @@ impl CommandHandler for RemovePolicy {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(&self.id)
+        hash_payload::<Self>(&self.id)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -37,10 +37,10 @@ impl CommandHandler for RemovePolicy {
             ));
         };
         tx.remove(RowKey::Policy(self.id.clone()));
-        // A policy need not be limited to one project.
+        // `project` is `None` if the policy is not limited to one project.
         match project {
-            Some(project) => tx.project_event(EventKind::PolicyRemoved, &project, &self.id),
-            None => tx.event(EventKind::PolicyRemoved, &self.id),
+            Some(project) => tx.emit_project_event(EventKind::PolicyRemoved, &project, &self.id),
+            None => tx.emit_event(EventKind::PolicyRemoved, &self.id),
         }
         Ok(Success::done(Reply::Done))
     }

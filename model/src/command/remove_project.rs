@@ -3,17 +3,18 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::id::ProjectName;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::RowKey;
-use crate::secret::holder;
+use crate::secret::holder_key;
 use crate::state::State;
 use crate::tx::Tx;
 
-/// Removes a project together with its secrets, budgets and ended runners. A later project of that name must not inherit them.
+/// Removes a project together with its secrets, budgets and ended runners, so that a later project of the same name does not
+/// inherit them. A *runner* is one command that the cluster runs on a host, such as a coding agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveProject {
     pub project: ProjectName,
@@ -25,7 +26,7 @@ impl CommandHandler for RemoveProject {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -38,43 +39,48 @@ impl CommandHandler for RemoveProject {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (state, project) = (tx.state(), &self.project);
-        known_project(state, project)?;
+        require_project(state, project)?;
         check_unused(state, project)?;
-        let runners = state
+        let runner_keys = state
             .runners()
             .filter(|runner| runner.project == *project)
             .map(|runner| RowKey::Runner(runner.id));
-        // With a project, `holder` names the project as the owner of the secrets, and ignores the actor.
-        let secrets = state.secrets_of(holder(tx.actor, Some(project)));
-        // A budget's scope says whose spending it counts. The second is for the limit `max_tokens_per_day` in the project's file.
+        // A secret's *holder* is either a person or a project. When `holder_key` is given a project, it ignores the person
+        // (`tx.actor`), so these are the project's secrets.
+        let secrets = state.secrets_of(holder_key(tx.actor, Some(project)));
+        // Budgets are stored under a key called their *scope*. A project has two scopes: one for its ordinary budgets, and
+        // `file_scope` for the budget that comes from `max_tokens_per_day` in its configuration file.
         let scopes = [format!("project:{project}"), crate::quota::file_scope(project.as_str())];
         let budgets = scopes.iter().flat_map(|scope| crate::spending::budgets(state, Some(scope)));
-        let rows: Vec<_> = runners
+        let row_keys: Vec<_> = runner_keys
             .chain(secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())))
             .chain(budgets.map(|budget| RowKey::Spending(budget.key())))
             .collect();
-        rows.into_iter().for_each(|row| tx.remove(row));
-        // This removes the project's questions, and the policies that answer them.
-        crate::inbox::forget_project(tx, project);
+        row_keys.into_iter().for_each(|key| tx.remove(key));
+        // This removes the questions that the project's coding agents have asked, and the policies that answer them
+        // automatically.
+        crate::inbox::remove_questions_and_policies_of(tx, project);
         tx.remove(RowKey::Project(project.clone()));
-        tx.project_event(EventKind::ProjectRemoved, project, "");
-        // This removes the roles that users and tokens have in the project.
-        super::set_roles::forget_project(tx, project)?;
+        tx.emit_project_event(EventKind::ProjectRemoved, project, "");
+        // This removes the roles that users and API tokens have in the project.
+        super::set_roles::remove_project_roles(tx, project)?;
         Ok(Success::done(Reply::Done))
     }
 }
 
-/// Refuses a project that has a schedule, a session, or a runner that may still run. An ended runner is `settled` once it is proven that
-/// none of its processes is left.
+/// Fails if the project has a schedule, a coding-agent session, or a runner that might still be running. An ended runner is
+/// `settled` once it is proven that none of its processes is left.
 fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
-    // After a restore, a host that has not reported its runners yet may still run one that was killed since (`killed_in`). The
-    // runner's row is needed to tell that host to stop it (rule P30 in docs/protocol.md).
-    let awaits_hosts = state.unlisted_hosts().len() > 0;
+    // After a restore from a backup, the cluster does not know what is running until each host has sent the list of its runners.
+    // If a user kills a runner before then, `marks.killed_in` records the cluster's *incarnation*, a number that each restore
+    // raises. The runner's row must be kept until all lists have arrived, so that a host that turns out to be running it can be
+    // told to stop it (rule P30 in docs/protocol.md).
+    let lists_are_missing = state.hosts_without_runner_list().len() > 0;
     let mut runners = state.runners().filter(|runner| runner.project == *project);
     if let Some(runner) = runners.find(|runner| {
-        runner.is_live() || !runner.settled || (awaits_hosts && runner.marks.killed_in.is_some())
+        runner.is_live() || !runner.settled || (lists_are_missing && runner.marks.killed_in.is_some())
     }) {
-        let message = format!("runner {} has not ended, or its host has not confirmed that", runner.name);
+        let message = format!("runner {} has not ended, or its host has not confirmed the end", runner.name);
         return Err(Rejected::new(
             Code::ProjectInUse,
             message,
@@ -85,7 +91,7 @@ fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
         let next = "remove its schedules first; `stratavore schedules` lists them";
         return Err(Rejected::new(
             Code::ProjectInUse,
-            format!("schedule {} belongs to it", schedule.id),
+            format!("schedule {} belongs to the project", schedule.id),
             next,
         ));
     }
@@ -93,8 +99,8 @@ fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
         None => Ok(()),
         Some(session) => Err(Rejected::new(
             Code::ProjectInUse,
-            format!("session {} belongs to it", session.name),
-            "pull what you need of its sessions and delete them; `stratavore sessions` lists them",
+            format!("session {} belongs to the project", session.name),
+            "pull any work that you need from its sessions, then delete them; `stratavore sessions` lists them",
         )),
     }
 }

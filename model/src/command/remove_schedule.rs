@@ -1,7 +1,8 @@
-//! The replicated command `RemoveSchedule`, behind `stratavore schedules remove`.
+//! The replicated command `RemoveSchedule`, which implements `stratavore schedules remove`. A schedule launches runners (commands
+//! that the cluster runs) at set times.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
@@ -17,10 +18,12 @@ pub struct RemoveSchedule {
 impl CommandHandler for RemoveSchedule {
     const NAME: &'static str = "remove_schedule";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // Schedules exist only from cluster version 6 on. The cluster version selects the features that are enabled.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
+    // A retry of a request must have the same hash as the first attempt (rule P25 in docs/protocol.md).
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(&self.id)
+        hash_payload::<Self>(&self.id)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -37,7 +40,7 @@ impl CommandHandler for RemoveSchedule {
             ));
         };
         tx.remove(RowKey::Schedule(self.id.clone()));
-        tx.project_event(EventKind::ScheduleRemoved, &project, &self.id);
+        tx.emit_project_event(EventKind::ScheduleRemoved, &project, &self.id);
         Ok(Success::done(Reply::Done))
     }
 }

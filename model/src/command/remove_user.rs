@@ -1,21 +1,22 @@
-//! The replicated command `RemoveUser`, behind `stratavore users remove`.
+//! The replicated command `RemoveUser`, which implements `stratavore users remove`.
 
 use serde::Serialize;
 
-use super::set_roles::{known_user, store_roles};
+use super::set_roles::{require_user, store_roles};
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::id::UserName;
 use crate::identity::{Actor, KeyRecord, UserRecord};
 use crate::reply::Reply;
 use crate::role::Roles;
 use crate::row::{Row, RowKey};
-use crate::secret::holder;
+use crate::secret::holder_key;
 use crate::tx::Tx;
 
-/// Revokes a person's keys, and deletes their secrets, notification channels and rules for answering agents' questions. Their runners
-/// and sessions stay with the projects. The name is never reused, so in the audit log it always means one person.
+/// Revokes a user's credentials (`KeyRecord`s), and deletes the user's secrets, notification channels and policies. A policy is a
+/// rule that answers the questions of coding agents automatically. The programs and coding agents that the user has launched are
+/// not affected. A removed user's name is never reused, so a name in the audit log always means the same person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveUser {
     pub user: UserName,
@@ -27,7 +28,7 @@ impl CommandHandler for RemoveUser {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -35,9 +36,10 @@ impl CommandHandler for RemoveUser {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let (user, actor) = (known_user(tx.state(), &self.user)?.clone(), Actor::User(self.user.clone()));
-        tx.event(EventKind::UserRemoved, &format!("user {}", user.name));
-        // This refuses to remove the last admin, and revokes the tokens that an admin has created.
+        let (user, actor) = (require_user(tx.state(), &self.user)?.clone(), Actor::User(self.user.clone()));
+        tx.emit_event(EventKind::UserRemoved, &format!("user {}", user.name));
+        // Take away all roles. This fails if the user is the last admin. If the user is one of several admins, it also revokes
+        // the join tokens and API tokens that the user created.
         store_roles(tx, user.clone(), Roles::default())?;
         tx.put(Row::User(UserRecord { removed: true, ..user }));
         let channels = tx.state().channels().filter(|channel| channel.owner == self.user);
@@ -45,12 +47,12 @@ impl CommandHandler for RemoveUser {
         channels.into_iter().for_each(|channel| tx.remove(channel));
         let keys: Vec<_> = tx.state().keys_of(&actor).cloned().collect();
         keys.into_iter().for_each(|key| tx.put(Row::Key(KeyRecord { removed: true, ..key })));
-        // Only personal secrets are deleted, and not those of any project.
-        let secrets = tx.state().secrets_of(holder(&actor, None));
+        // The holder of a secret is a person or a project. `None` means no project, so only personal secrets are deleted.
+        let secrets = tx.state().secrets_of(holder_key(&actor, None));
         let secrets: Vec<_> =
             secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())).collect();
         secrets.into_iter().for_each(|secret| tx.remove(secret));
-        crate::inbox::remove_policies_of(tx, &actor);
+        crate::inbox::remove_policies_created_by(tx, &actor);
         Ok(Success::done(Reply::Done))
     }
 }

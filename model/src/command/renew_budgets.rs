@@ -1,6 +1,6 @@
-//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). A budget limits the tokens or
-//! dollars spent in a period, such as a day. The entry carries the new period's start and end (its window), because nodes may have
-//! different time zone data.
+//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). A budget limits the
+//! model tokens or dollars spent in a period, such as a day. A *window* is the start and end time of one such period. The command
+//! carries the new window, because nodes with different time zone data might compute different windows.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -8,36 +8,43 @@ use crate::reply::Reply;
 use crate::spending::{Budget, Period, Spending, Window, budgets};
 use crate::tx::Tx;
 
-/// Resets every budget with this period and time zone whose window has passed. It is safe to apply twice.
+/// Resets every budget that has the given `period` and `time_zone` and whose window has ended. Applying the command a second time
+/// changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewBudgets {
+    /// The length of the period, such as a day.
     pub period: Period,
     pub time_zone: String,
+    /// The new window. The command has no effect unless this window contains the current time.
     pub window: Window,
 }
 
 impl CommandHandler for RenewBudgets {
     const NAME: &'static str = "renew_budgets";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
+    // Nodes from before cluster version 6 do not know this command.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let now = tx.now();
-        let is_due = |budget: &&Budget| {
+        let needs_renewal = |budget: &&Budget| {
             budget.period == self.period
                 && budget.time_zone == self.time_zone
                 && !budget.window.contains(now)
                 && self.window.contains(now)
         };
-        let due: Vec<_> = budgets(tx.state(), None).filter(is_due).cloned().collect();
-        for budget in due {
+        let any_scope = None;
+        let expired: Vec<_> = budgets(tx.state(), any_scope).filter(needs_renewal).cloned().collect();
+        for budget in expired {
             if budget.spent > 0 {
-                Budget::event(&budget.scope, tx, EventKind::BudgetRenewed, &budget.to_string());
+                Budget::emit_event(&budget.scope, tx, EventKind::BudgetRenewed, &budget.to_string());
             }
-            // Hosts may spend granted parts of a budget without asking. Recording this log position invalidates the earlier grants.
+            // A grant is a part of a budget that a host is allowed to spend without asking. Each budget stores the Raft log
+            // position at which its period began, and storing a new position invalidates the earlier grants. `tx.epoch()` is this
+            // command's log position.
             let log_position = tx.epoch();
-            let fresh = Budget { window: self.window, ..budget.zeroed(log_position) };
-            tx.put(Spending::Budget(fresh).into());
+            let renewed = Budget { window: self.window, ..budget.reset_at(log_position) };
+            tx.put(Spending::Budget(renewed).into());
         }
         Ok(Success::done(Reply::Done))
     }

@@ -1,10 +1,11 @@
-//! The replicated command `ResetBudget`, behind `stratavore budget reset` and `budget remove`. A reset sets a budget's own counter to
-//! zero; the history of what was spent stays. A budget's scope names whose spending it counts, such as `global` or `project:NAME`.
+//! The replicated command `ResetBudget`, which implements `stratavore budget reset` and `stratavore budget remove`. A budget
+//! limits the spending on language models. A reset sets the amount counted against the budget to zero, but keeps the history of
+//! what was spent.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
@@ -15,10 +16,11 @@ use crate::tx::Tx;
 /// Resets the spending of a scope's budgets, or removes the budgets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetBudget {
+    /// Selects the budgets by whose spending they count, such as `global` or `project:NAME`.
     pub scope: String,
     /// Selects the budgets of this period. `None` selects all periods.
     pub period: Option<Period>,
-    /// Selects the budgets that count in this unit. `None` selects all units.
+    /// Selects the budgets that are measured in this unit. `None` selects all units.
     pub unit: Option<Unit>,
     /// Whether the budgets are removed instead of reset.
     pub remove: bool,
@@ -27,10 +29,12 @@ pub struct ResetBudget {
 impl CommandHandler for ResetBudget {
     const NAME: &'static str = "reset_budget";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is accepted only after the whole cluster has been upgraded to version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
+    /// The cluster compares this hash to recognise a retry of the request.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -52,13 +56,14 @@ impl CommandHandler for ResetBudget {
         }
         for budget in selected {
             let kind = if self.remove { EventKind::BudgetRemoved } else { EventKind::BudgetRenewed };
-            Budget::event(&self.scope, tx, kind, &budget.to_string());
+            Budget::emit_event(&self.scope, tx, kind, &budget.to_string());
             if self.remove {
                 tx.remove(RowKey::Spending(budget.key()));
             } else {
+                // `Tx::epoch` returns this command's position in the Raft log. The budget records it as the point of the reset.
                 let log_position = tx.epoch();
-                let fresh = budget.zeroed(log_position);
-                tx.put(Spending::Budget(fresh).into());
+                let reset_budget = budget.reset_at(log_position);
+                tx.put(Spending::Budget(reset_budget).into());
             }
         }
         Ok(Success::done(Reply::Done))

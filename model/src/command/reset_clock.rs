@@ -1,8 +1,14 @@
-//! The replicated command `ResetClock`, behind `stratavore cluster clock reset` (rule P4 in docs/protocol.md). Cluster time is the
-//! replicated clock, which follows the leader's timestamps in the log. No other command sets it back.
+//! The replicated command `ResetClock`, which implements `stratavore cluster clock reset` (rule P4 in docs/protocol.md).
 //!
-//! The clock's `dedup_floor` is the time before which request ids are refused, because their replies may have been forgotten. A request id
-//! contains the time of its creation. The clock's `age` is the time by which old data is deleted.
+//! *Cluster time* is a clock in the replicated state. It follows the timestamps that the leader puts on Raft entries, and only
+//! this command can set it back. Its `ClockRecord` holds three times:
+//!
+//! - `now` is cluster time itself.
+//! - `age` is a second clock, which decides when data is old enough to be deleted. It follows `now` at a limited speed.
+//! - `dedup_floor` protects against applying a retried request twice. Every request id contains its creation time. An id created
+//!   before the floor is refused, because the cluster might no longer remember whether it has applied that request.
+//!
+//! The *cluster version* (`VERSION_6` below) is the set of features in force. It is raised after all nodes have been upgraded.
 
 use std::sync::Arc;
 
@@ -11,25 +17,27 @@ use serde::Serialize;
 use super::raise_incarnation::revoke_unused_tokens;
 use crate::audit::Arguments;
 use crate::cluster::{ClockRecord, ClusterRecord};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
-use crate::dedup::WINDOW_MS;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::dedup::DEDUP_KEPT_MS;
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
 use crate::row::Row;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Sets cluster time back after a wrong clock drove it ahead. This revokes unused join tokens, whose expiry times are wrong.
+/// Sets cluster time back after a node's wrong clock has moved it into the future. This also revokes all unused join tokens (the
+/// secrets for joining the cluster), because their expiry times were computed from the wrong time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetClock {
-    /// The new time. It is [`Self::BY_LEADER`] or, before cluster version 6, the time of the node that received the request.
+    /// The new cluster time. From cluster version 6 on, this is always [`Self::LEADER_TIME`]. Before that version, it is the
+    /// time on the node that received the request.
     pub to: Millis,
 }
 
 impl ResetClock {
-    /// The value of `to` that means the leader's timestamp on this entry, `tx.stamp` (rule P4).
-    /// Unlike a real time it is the same in every attempt, so a retry is recognised (rule P25).
-    pub const BY_LEADER: Millis = Millis(0);
+    /// A special value of `to` that stands for the leader's timestamp on this Raft entry (rule P4). A real time would differ
+    /// between attempts. This value does not, so a retry is recognised as the same request (rule P25).
+    pub const LEADER_TIME: Millis = Millis(0);
 }
 
 impl CommandHandler for ResetClock {
@@ -37,19 +45,20 @@ impl CommandHandler for ResetClock {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
-        if self.to != Self::BY_LEADER {
+        if self.to != Self::LEADER_TIME {
             audit.add("to_ms", self.to.0);
         }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let (clock, is_version_6) = (tx.state().clock(), tx.state().is_at(VERSION_6));
-        let to = if is_version_6 && self.to == Self::BY_LEADER { tx.stamp } else { self.to };
-        if to >= clock.now && self.to == Self::BY_LEADER {
+        let (clock, is_version_6_or_later) = (tx.state().clock(), tx.state().is_version_at_least(VERSION_6));
+        let to =
+            if is_version_6_or_later && self.to == Self::LEADER_TIME { tx.entry_timestamp } else { self.to };
+        if to >= clock.now && self.to == Self::LEADER_TIME {
             // Cluster time is not ahead of the leader's clock, so there is nothing to do.
             return Ok(Success::done(Reply::Done));
         }
@@ -59,35 +68,37 @@ impl CommandHandler for ResetClock {
             return Err(Rejected::bad_argument("to", message, "time that is behind moves forward by itself"));
         }
         let reason = format!("the cluster's time was lowered from {} to {to}", clock.now);
-        // The wrong time may have made the cluster forget any request up to now, so the floor is lowered no further than the new time
-        // (rule P25). It must be lowered that far, or every fresh id would be refused. Older cluster versions lower it further, by the
-        // time for which requests are remembered.
-        let new_floor = if is_version_6 { to } else { to.minus(WINDOW_MS) };
+        // The floor must come down to the new time, or every new request id would be refused. A lower floor is unsafe: the
+        // wrong time might have made the cluster forget earlier requests, and a retry of one would be applied again (rule P25).
+        // Cluster versions before 6 keep their old, unsafe behaviour. They subtract `DEDUP_KEPT_MS`, the time for which requests
+        // are remembered.
+        let new_floor = if is_version_6_or_later { to } else { to.minus(DEDUP_KEPT_MS) };
         tx.put_clock(ClockRecord {
             now: to,
             age: clock.age.min(to),
             dedup_floor: clock.dedup_floor.min(new_floor),
         });
         end_maintenance(tx, to);
-        tx.event(EventKind::SystemAlert, &reason);
+        tx.emit_event(EventKind::SystemAlert, &reason);
         revoke_unused_tokens(tx);
         Ok(Success::done(Reply::Done))
     }
 }
 
-/// Ends the cluster's maintenance period at `now` at the latest. Otherwise a period that is over would resume when the clock is set
-/// back before its end (rule P4).
+/// Makes the maintenance period (an announced downtime of the nodes) end no later than `now`. Otherwise, setting the clock back
+/// could bring a finished period back into effect (rule P4).
 fn end_maintenance(tx: &mut Tx<'_>, now: Millis) {
     let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.maintenance.is_some()).cloned() else {
         return;
     };
-    let maintenance = cluster.maintenance.map(|maintenance| maintenance.ended_by(now));
+    let maintenance = cluster.maintenance.map(|maintenance| maintenance.ending_no_later_than(now));
     tx.put(Row::Cluster(Arc::new(ClusterRecord { maintenance, ..cluster })));
 }
 
 #[cfg(test)]
 mod tests {
-    //! `Lab` is an in-memory cluster. `lab.now` is its leader's clock, and `lab.user` applies a command as a user.
+    //! `Lab` is an in-memory cluster. `lab.now` is its leader's clock, which `lab.advance_clock` advances. The prefix of a
+    //! test's name is the rule that it checks.
 
     use super::*;
     use crate::command::{EventRetention, Trim};
@@ -98,49 +109,51 @@ mod tests {
     fn p4_a_reset_lowers_the_time_and_revokes_tokens() {
         let mut lab = Lab::new();
         let true_time = lab.state.now();
-        lab.pass(400 * DAY_MS);
-        let token = lab.token(Role::User);
+        lab.advance_clock(400 * DAY_MS);
+        let token = lab.create_token(Role::User);
         lab.now = true_time;
         let reset = Command::ResetClock(ResetClock { to: true_time });
-        lab.user(reset.clone()).unwrap();
+        lab.apply_as_admin(reset.clone()).unwrap();
         assert_eq!(lab.state.now(), true_time);
         assert_eq!(lab.join_user(token, "bob").unwrap_err().code, Code::TokenRevoked);
-        assert_eq!(lab.user(reset).unwrap_err().code, Code::BadArgument);
+        assert_eq!(lab.apply_as_admin(reset).unwrap_err().code, Code::BadArgument);
     }
 
-    const BY_LEADER: Command = Command::ResetClock(ResetClock { to: ResetClock::BY_LEADER });
+    const RESET_TO_LEADER_TIME: Command = Command::ResetClock(ResetClock { to: ResetClock::LEADER_TIME });
 
     #[test]
     fn p4_the_time_is_lowered_to_the_leaders_timestamp() {
         let mut lab = Lab::new();
         let true_time = lab.state.now();
-        lab.pass(3 * DAY_MS);
+        lab.advance_clock(3 * DAY_MS);
         lab.create_project("web", 5).unwrap();
         lab.now = true_time.plus(5000);
-        lab.user(BY_LEADER).unwrap();
+        lab.apply_as_admin(RESET_TO_LEADER_TIME).unwrap();
         assert_eq!(lab.state.now(), true_time.plus(5000));
-        let token = lab.token(Role::User);
-        lab.user(BY_LEADER).unwrap();
+        let token = lab.create_token(Role::User);
+        lab.apply_as_admin(RESET_TO_LEADER_TIME).unwrap();
         assert_eq!(lab.state.now(), true_time.plus(5000));
-        lab.join_user(token, "bob").expect("with nothing to lower no token is void");
+        lab.join_user(token, "bob").expect("a reset that changes nothing revokes no token");
     }
 
     #[test]
     fn p25_a_request_forgotten_under_the_wrong_time_is_not_applied_again() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        // `v7(0)` is a request id that was created just now.
-        let (true_time, request) = (lab.state.now(), lab.v7(0));
+        let (true_time, request) = (lab.state.now(), lab.request_id_with_age(0));
         lab.launch_with_request("web", request).unwrap();
-        lab.pass(3 * DAY_MS);
+        lab.advance_clock(3 * DAY_MS);
+        // Keep all events: in `EventRetention`, 0 means no limit.
         let events = EventRetention { age_ms: 0, count: 0, bytes: 0 };
-        lab.system(Command::Trim(Trim { elapsed_ms: DAY_MS, events })).unwrap();
-        assert_eq!(lab.state.dedup_rows(), 0);
+        // `Trim` deletes old data, including remembered requests.
+        lab.apply_as_system(Command::Trim(Trim { elapsed_ms: DAY_MS, events })).unwrap();
+        // The trim has made the cluster forget the request.
+        assert_eq!(lab.state.dedup_row_count(), 0);
         lab.now = true_time.plus(1000);
-        lab.user(BY_LEADER).unwrap();
+        lab.apply_as_admin(RESET_TO_LEADER_TIME).unwrap();
         assert_eq!(lab.launch_with_request("web", request).unwrap_err().code, Code::RequestIdExpired);
         assert_eq!(lab.state.runners().len(), 1);
-        let fresh = lab.v7(0);
+        let fresh = lab.request_id_with_age(0);
         lab.launch_with_request("web", fresh).unwrap();
     }
 }

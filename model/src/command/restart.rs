@@ -1,13 +1,17 @@
-//! The replicated command `Restart`, behind `stratavore restart`. The runner keeps its id and gets a new epoch, which identifies one start.
+//! The replicated command `Restart`, which implements `stratavore restart`. It restarts a *runner*, one program that the cluster
+//! runs on a host. The runner keeps its id and gets a new *epoch*, which identifies one start of it.
 //!
-//! A runner is *lost* while the cluster cannot tell whether it runs. An ended runner is *settled* once it is proven that none of its
-//! processes is left. A project may have only so many runners at once. A runner that counts towards that limit is *admitted*; the tests
-//! say that it holds a quota place.
+//! - A runner is *live* until it has ended. It is *lost* while the cluster cannot tell whether it runs.
+//! - An ended runner is *settled* once it is proven that none of its processes is left.
+//! - A project's *quota* limits how many runners it has at once. A runner is *admitted* if it counts towards the quota. Otherwise
+//!   it waits until the quota has room.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::lifecycle::{AfterStop, ask_to_stop, requeue};
@@ -19,10 +23,10 @@ use crate::session::owner;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Starts an ended runner again; a live one is stopped first.
+/// Starts a runner again. If it is still running, it is stopped first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Restart {
-    /// Id, unique id prefix or name.
+    /// The runner's id, unique id prefix or name.
     pub runner: String,
 }
 
@@ -33,7 +37,7 @@ impl CommandHandler for Restart {
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -43,20 +47,26 @@ impl CommandHandler for Restart {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
-        check_command_is_known(tx, &runner)?;
-        // A manual restart resets the counters that the back-off of automatic restarts is based on.
+        check_command_line_is_known(tx, &runner)?;
+        // `retry` is the state of automatic restarts: how many were made in a row, and the *back-off*, the wait before the next
+        // one. A manual restart resets both.
         let retry = runner.retry.clone().map(Retry::reset_counts);
         if runner.lost.is_some() {
-            let message = format!("the host of runner {} does not answer, so it may still run", runner.name);
-            let next = "wait for the host, or end the record with `stratavore kill --force`";
-            return Err(Rejected::new(Code::HostDisconnected, message, next).field("runner"));
+            let message = format!(
+                "the host of runner {} does not answer, so the runner might still be running",
+                runner.name
+            );
+            let next = "wait for the host, or run `stratavore kill --force` to mark the runner as ended";
+            return Err(Rejected::new(Code::HostDisconnected, message, next).with_field("runner"));
         }
         match runner.state {
-            RunnerState::Pending => start_at_once(tx, RunnerRecord { retry, ..runner }),
+            RunnerState::Pending => cancel_back_off(tx, RunnerRecord { retry, ..runner }),
             RunnerState::Terminated | RunnerState::Failed => {
                 check_restartable(tx, &runner)?;
-                // The runner's session, if it has one, must not have continued under another runner.
+                // The runner might have run a coding-agent session. Refuse the restart if another runner has since resumed that
+                // session, or if the session no longer exists.
                 owner::check_still_owns(tx.state(), &runner)?;
+                // `stop_request_id` identifies the last request to stop or restart the runner.
                 let stop_request_id = tx.request_id.or(runner.stop_request_id);
                 requeue(tx, RunnerRecord { stop_request_id, retry, ..runner }, REQUESTED_BY_USER);
             }
@@ -72,31 +82,36 @@ impl CommandHandler for Restart {
     }
 }
 
-/// The reason of a start that a person asked for.
+/// The reason that is recorded for a manual restart. The text is replicated, so it must not change.
 const REQUESTED_BY_USER: &str = "asked for";
 
-/// Cuts short a pending runner's back-off, if the stored row has one. `runner` is that row with the back-off already cleared.
-fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
+/// Ends the back-off of a pending runner, if it has one. `runner` is the new record, in which the caller has already cleared the
+/// back-off. So only the old record in the state shows whether there was one.
+fn cancel_back_off(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let is_backing_off =
         |runner: &RunnerRecord| runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
     if tx.state().runner(runner.id).is_some_and(is_backing_off) {
-        // A runner that is not admitted still waits for the quota, and keeps that reason.
+        // `reason` says why the runner is waiting. A runner that is not admitted still waits for the quota, so its reason stays.
         let reason = if runner.admitted { String::new() } else { runner.reason.clone() };
         let runner = RunnerRecord { reason, ..runner };
-        tx.runner_event(EventKind::RunnerRestarted, &runner, REQUESTED_BY_USER);
+        tx.emit_runner_event(EventKind::RunnerRestarted, &runner, REQUESTED_BY_USER);
         tx.put_runner(runner);
     }
 }
 
-/// Refuses a runner that the cluster knows only from a host's report, because its command is unknown (rule P14 in docs/protocol.md).
-fn check_command_is_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
-    if !runner.is_command_unknown() || !tx.state().is_at(VERSION_6) {
+/// Refuses a runner whose command line is unknown. That is the case if the cluster has no record of the launch, and learned of
+/// the runner only from its host's report (rule P14 in docs/protocol.md).
+///
+/// The check is skipped below cluster version 6. Such a cluster can still have nodes of an older release, which lack the check,
+/// and all nodes must get the same result.
+fn check_command_line_is_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
+    if !runner.is_command_unknown() || !tx.state().is_version_at_least(VERSION_6) {
         return Ok(());
     }
     let message =
         format!("the cluster does not know what runner {} ({}) was started with", runner.name, runner.id);
-    let next = format!("end it with `stratavore kill {}`, and launch its command anew", runner.id);
-    Err(Rejected::new(Code::NotSupportedYet, message, next).field("runner"))
+    let next = format!("run `stratavore kill {}`, then launch the same command as a new runner", runner.id);
+    Err(Rejected::new(Code::NotSupportedYet, message, next).with_field("runner"))
 }
 
 fn check_restartable(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
@@ -105,12 +120,12 @@ fn check_restartable(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected>
             Some(exit) => format!("processes of its last start are left: {}", exit.leftovers.join(", ")),
             None => "the end of its last start is not confirmed yet".into(),
         };
-        let next = "end them on the host, or launch a new runner";
-        return Err(Rejected::new(Code::RunnerUnsettled, message, next).field("runner"));
+        let next = "end any remaining processes on the host, or launch a new runner";
+        return Err(Rejected::new(Code::RunnerUnsettled, message, next).with_field("runner"));
     }
     if let Some(other) = tx.state().live_runner_named(&runner.name) {
         let message = format!("a live runner ({}) is called {} now", other.id, other.name);
-        return Err(Rejected::new(Code::NameTaken, message, "launch a new runner").field("runner"));
+        return Err(Rejected::new(Code::NameTaken, message, "launch a new runner").with_field("runner"));
     }
     Ok(())
 }
@@ -119,89 +134,96 @@ fn check_restartable(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected>
 mod tests {
     use super::*;
     use crate::lab::Lab;
-    use crate::query::{DesiredWant, desired};
+    use crate::query::{RequiredHostAction, desired_set};
     use crate::{Epoch, Exit, HostId, RunnerId};
 
-    fn running() -> (Lab, HostId, RunnerId, Epoch) {
+    /// Returns a test cluster with one running runner, in a project whose quota is one runner. In the tests, the number passed to
+    /// `lab.build_observation` is the sequence number of the host's report.
+    fn lab_with_running_runner() -> (Lab, HostId, RunnerId, Epoch) {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
-        lab.create_project("web", 1).unwrap();
-        let runner = lab.launch("web", 1)[0];
+        let (host_slots, quota, runner_count) = (4, 1, 1);
+        let host = lab.add_connected_host("a", host_slots);
+        lab.create_project("web", quota).unwrap();
+        let runner = lab.launch("web", runner_count)[0];
         let epoch = lab.assign(runner, host).unwrap();
-        lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+        lab.report(host, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
         (lab, host, runner, epoch)
     }
 
     #[test]
     fn an_ended_runner_gets_a_new_epoch_and_keeps_its_id() {
-        let (mut lab, host, runner, first) = running();
-        lab.report(host, vec![lab.observed(runner, first, 2, RunnerState::Failed)]).unwrap();
+        let (mut lab, host, runner, first) = lab_with_running_runner();
+        lab.report(host, vec![lab.build_observation(runner, first, 2, RunnerState::Failed)]).unwrap();
         lab.restart(runner).unwrap();
         assert_eq!(lab.state.runner(runner).unwrap().restarts, 1);
         let second = lab.assign(runner, host).unwrap();
         assert!(second > first);
         // The host's report about the first start is stale now.
-        lab.report(host, vec![lab.observed(runner, first, 9, RunnerState::Terminated)]).unwrap();
+        lab.report(host, vec![lab.build_observation(runner, first, 9, RunnerState::Terminated)]).unwrap();
         assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Starting);
     }
 
     #[test]
     fn a_live_runner_is_stopped_first() {
-        let (mut lab, host, runner, epoch) = running();
+        let (mut lab, host, runner, epoch) = lab_with_running_runner();
         lab.restart(runner).unwrap();
-        let want = DesiredWant::Stop { force: false, reason: "restarted".into() };
-        assert_eq!(desired(&lab.state, host)[0].want, want);
-        lab.report(host, vec![lab.observed(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
+        let want = RequiredHostAction::Stop { force: false, reason: "restarted".into() };
+        // `desired_set` lists what the host must do with each of its runners.
+        assert_eq!(desired_set(&lab.state, host)[0].want, want);
+        lab.report(host, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
         let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.state, record.admitted, record.epoch), (RunnerState::Pending, true, None));
     }
 
     #[test]
     fn a_later_kill_cancels_the_restart() {
-        let (mut lab, host, runner, epoch) = running();
+        let (mut lab, host, runner, epoch) = lab_with_running_runner();
         lab.restart(runner).unwrap();
-        lab.kill(&[runner], false).unwrap();
-        lab.report(host, vec![lab.observed(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
+        let force = false;
+        lab.kill(&[runner], force).unwrap();
+        lab.report(host, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
         assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Terminated);
     }
 
     #[test]
     fn a_runner_that_leaves_processes_behind_is_not_restarted() {
-        let (mut lab, host, runner, epoch) = running();
+        let (mut lab, host, runner, epoch) = lab_with_running_runner();
         lab.restart(runner).unwrap();
-        let mut exited = lab.observed(runner, epoch, 2, RunnerState::Terminated);
+        let mut exited = lab.build_observation(runner, epoch, 2, RunnerState::Terminated);
         exited.exit = Some(Exit { leftovers: vec!["7 sh".into()], ..Exit::default() });
         lab.report(host, vec![exited]).unwrap();
         assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Terminated);
     }
 
     #[test]
-    fn a_restart_takes_its_own_quota_place_before_those_who_wait() {
-        let (mut lab, host, runner, epoch) = running();
+    fn a_runner_that_is_restarted_while_live_stays_admitted_ahead_of_waiting_runners() {
+        let (mut lab, host, runner, epoch) = lab_with_running_runner();
         let waiting = lab.launch("web", 1)[0];
         lab.restart(runner).unwrap();
-        lab.report(host, vec![lab.observed(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
+        lab.report(host, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
         assert!(lab.state.runner(runner).unwrap().admitted);
         assert!(!lab.state.runner(waiting).unwrap().admitted);
-        lab.kill(&[runner], false).unwrap();
+        let force = false;
+        lab.kill(&[runner], force).unwrap();
         lab.restart(runner).unwrap();
-        // After a manual restart it queues like any other runner.
+        // A runner that is restarted after it has ended waits for the quota like any other.
         let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.admitted, record.reason.as_str()), (false, "quota_reached"));
     }
 
     #[test]
-    fn a_restart_is_refused_while_the_old_start_may_still_run() {
-        let (mut lab, host, runner, epoch) = running();
-        lab.unreachable(host).unwrap();
+    fn a_restart_is_refused_while_the_previous_start_might_still_be_running() {
+        let (mut lab, host, runner, epoch) = lab_with_running_runner();
+        lab.mark_unreachable(host).unwrap();
         assert_eq!(lab.restart(runner).unwrap_err().code, Code::HostDisconnected);
-        lab.kill(&[runner], true).unwrap();
+        let force = true;
+        lab.kill(&[runner], force).unwrap();
         assert_eq!(lab.restart(runner).unwrap_err().code, Code::RunnerUnsettled);
-        let mut exited = lab.observed(runner, epoch, 2, RunnerState::Terminated);
+        let mut exited = lab.build_observation(runner, epoch, 2, RunnerState::Terminated);
         exited.exit = Some(Exit { leftovers: vec!["7 sh".into()], ..Exit::default() });
         lab.report(host, vec![exited]).unwrap();
         assert_eq!(lab.restart(runner).unwrap_err().code, Code::RunnerUnsettled);
-        lab.report(host, vec![lab.observed(runner, epoch, 3, RunnerState::Terminated)]).unwrap();
+        lab.report(host, vec![lab.build_observation(runner, epoch, 3, RunnerState::Terminated)]).unwrap();
         lab.restart(runner).unwrap();
     }
 }

@@ -1,8 +1,10 @@
-//! The replicated command `RevokeBearer`. It is sent by `stratavore token revoke` for an API token, and by
-//! `stratavore users devices --remove`.
+//! The replicated command `RevokeBearer`, which `stratavore token revoke` and `stratavore users devices --remove` send.
 //!
-//! A bearer is a secret that is used instead of a client certificate. It is an API token, the cookie of a browser, or a one-time link that
-//! gives a browser such a cookie. A browser with a cookie is called a device. Bearers are stored in the same table as public keys.
+//! A *bearer* is a secret that a client presents instead of a certificate. It is an API token, the cookie of a browser, or a
+//! one-time link that gives a browser such a cookie. A browser that has a cookie is called a *device*.
+//!
+//! Bearers share a table with the public keys of certificates. A bearer is therefore stored as a `KeyRecord` and looked up by an
+//! `SpkiHash`, although it has no public key.
 
 use std::sync::Arc;
 
@@ -10,15 +12,15 @@ use serde::Serialize;
 
 use super::RemoveUser;
 use crate::audit::Arguments;
-use crate::bearer::{self, Bearer, BearerKind, id_of};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::bearer::{self, Bearer, BearerKind, short_id};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Revokes an API token, a device or a link.
+/// Revokes an API token, a device or a one-time link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RevokeBearer {
     /// The hash under which the secret is registered.
@@ -28,45 +30,53 @@ pub struct RevokeBearer {
 impl CommandHandler for RevokeBearer {
     const NAME: &'static str = "revoke_bearer";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is refused until the cluster version (the feature level that all nodes have agreed on) is at least 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
-        audit.add("id", id_of(&self.key));
+        audit.add("id", short_id(&self.key));
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let id = id_of(&self.key);
-        let found = tx.state().key(&self.key).and_then(|key| Some((key.clone(), key.bearer.clone()?)));
-        let Some((key, bearer)) = found else {
-            let next = "list them with `stratavore token list` or `stratavore users devices`";
-            return Err(Rejected::new(Code::TokenUnknown, format!("there is no token or device {id}"), next));
+        let id = short_id(&self.key);
+        let found =
+            tx.state().key(&self.key).and_then(|record| Some((record.clone(), record.bearer.clone()?)));
+        let Some((record, bearer)) = found else {
+            let next_step = "list them with `stratavore token list` or `stratavore users devices`";
+            return Err(Rejected::new(
+                Code::TokenUnknown,
+                format!("there is no token or device {id}"),
+                next_step,
+            ));
         };
-        // Revoking a second time succeeds, and replies with the same id.
-        if key.removed {
-            return Ok(Success::token(id));
+        // Revoking a bearer twice is not an error.
+        if record.removed {
+            // Despite its name, `with_token_or_device_id` also takes the id of a device or of a one-time link.
+            return Ok(Success::with_token_or_device_id(id));
         }
-        if let (BearerKind::Token, Actor::User(user)) = (bearer.kind, &key.identity) {
-            tx.event(EventKind::TokenRevoked, &format!("token {id}"));
-            // Each API token acts as its own user. Removing that user also removes the secrets and join tokens that were created with the
-            // token.
+        if let (BearerKind::Token, Actor::User(user)) = (bearer.kind, &record.identity) {
+            tx.emit_event(EventKind::TokenRevoked, &format!("token {id}"));
+            // Each API token has a separate user that exists only for that token. Removing this user also removes what was
+            // created with the API token: stored secrets, and tokens for joining the cluster.
             RemoveUser { user: user.clone() }.apply(tx)?;
         } else {
-            tx.event(EventKind::DeviceRemoved, &format!("device {id} of {}", key.identity));
+            tx.emit_event(EventKind::DeviceRemoved, &format!("device {id} of {}", record.identity));
         }
+        // Keep the record, but mark it as removed and let it expire now at the latest.
         let bearer = Bearer { expires_at: bearer.expires_at.min(tx.now()), ..Bearer::clone(&bearer) };
-        tx.put(Row::Key(KeyRecord { removed: true, bearer: Some(Arc::new(bearer)), ..key }));
-        Ok(Success::token(id))
+        tx.put(Row::Key(KeyRecord { removed: true, bearer: Some(Arc::new(bearer)), ..record }));
+        Ok(Success::with_token_or_device_id(id))
     }
 }
 
 /// Revokes the API tokens that `admin` has created.
-pub(super) fn revoke_made_by(tx: &mut Tx<'_>, admin: &Actor) -> Result<(), Rejected> {
-    let tokens = bearer::all(tx.state(), BearerKind::Token)
-        .filter(|(key, token)| !key.removed && token.created_by == *admin);
-    let revocations: Vec<_> = tokens.map(|(key, _)| RevokeBearer { key: key.spki }).collect();
+pub(super) fn revoke_api_tokens_created_by(tx: &mut Tx<'_>, admin: &Actor) -> Result<(), Rejected> {
+    let tokens = bearer::all_of_kind(tx.state(), BearerKind::Token)
+        .filter(|(record, token)| !record.removed && token.created_by == *admin);
+    let revocations: Vec<_> = tokens.map(|(record, _)| RevokeBearer { key: record.spki }).collect();
     revocations.iter().try_for_each(|revoke| revoke.apply(tx).map(drop))
 }

@@ -1,9 +1,10 @@
-//! The replicated command `RevokeToken`, behind `stratavore token revoke` for a join token.
+//! The replicated command `RevokeToken`, which implements `stratavore token revoke` for join tokens. A join token is a secret
+//! with which one node, host or user can join the cluster.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::id::TokenId;
 use crate::reply::{Code, Rejected};
@@ -11,7 +12,7 @@ use crate::row::Row;
 use crate::token::{TokenRecord, TokenState};
 use crate::tx::Tx;
 
-/// Invalidates an unused token.
+/// Invalidates an unused join token. Revoking a token that is already revoked succeeds and changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RevokeToken {
     pub id: TokenId,
@@ -21,8 +22,9 @@ impl CommandHandler for RevokeToken {
     const NAME: &'static str = "revoke_token";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
+    /// The cluster compares this hash to recognise a retry of the request.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -38,16 +40,16 @@ impl CommandHandler for RevokeToken {
             TokenState::Revoked { .. } => {}
             TokenState::Used { identity, .. } => {
                 let message = format!("token {} was used already, by {identity}", self.id);
-                let next = "remove the node, host or user that joined with it";
-                return Err(Rejected::new(Code::TokenUsed, message, next));
+                let advice = "remove the node, host or user that joined with it";
+                return Err(Rejected::new(Code::TokenUsed, message, advice));
             }
             TokenState::Unused => {
-                tx.event(EventKind::TokenRevoked, &format!("token {}", self.id));
+                tx.emit_event(EventKind::TokenRevoked, &format!("token {}", self.id));
                 let state = TokenState::Revoked { at: tx.now() };
                 tx.put(Row::from(TokenRecord { state, ..token }));
             }
         }
-        Ok(Success::token(self.id))
+        Ok(Success::with_token_or_device_id(self.id))
     }
 }
 
@@ -60,10 +62,10 @@ mod tests {
     #[test]
     fn a_revoked_token_cannot_be_redeemed() {
         let mut lab = Lab::new();
-        let token = lab.token(Role::User);
+        let token = lab.create_token(Role::User);
         let revoke = Command::RevokeToken(RevokeToken { id: token });
-        lab.user(revoke.clone()).unwrap();
-        lab.user(revoke).unwrap();
+        lab.apply_as_admin(revoke.clone()).unwrap();
+        lab.apply_as_admin(revoke).unwrap();
         assert_eq!(lab.events_of(EventKind::TokenRevoked), 1);
         assert_eq!(lab.join_user(token, "bob").unwrap_err().code, Code::TokenRevoked);
     }
@@ -71,11 +73,11 @@ mod tests {
     #[test]
     fn a_used_or_unknown_token_cannot_be_revoked() {
         let mut lab = Lab::new();
-        let token = lab.token(Role::User);
+        let token = lab.create_token(Role::User);
         lab.join_user(token, "bob").unwrap();
         let revoke = |id| Command::RevokeToken(RevokeToken { id });
-        assert_eq!(lab.user(revoke(token)).unwrap_err().code, Code::TokenUsed);
+        assert_eq!(lab.apply_as_admin(revoke(token)).unwrap_err().code, Code::TokenUsed);
         let unknown = "0000000000".parse().unwrap();
-        assert_eq!(lab.user(revoke(unknown)).unwrap_err().code, Code::TokenUnknown);
+        assert_eq!(lab.apply_as_admin(revoke(unknown)).unwrap_err().code, Code::TokenUnknown);
     }
 }

@@ -1,12 +1,16 @@
-//! The replicated command `SetBudget`, behind `stratavore budget set`. A budget's scope names whose spending it counts, such as `global` or
-//! `project:NAME`. Its window is the time span of its current period. A grant is a part of a budget that a host may spend without asking
-//! again. The bill is the record of all spending by day.
+//! The replicated command `SetBudget`, behind `stratavore budget set`. A budget limits the model tokens or dollars that
+//! coding-agent sessions spend in each period.
+//!
+//! - A budget's *scope*, such as `global` or `project:NAME`, says whose spending is counted.
+//! - Its *window* is the time span of its current period.
+//! - A *grant* is a part of a budget that a host is allowed to spend without asking the cluster.
+//! - The *bill* is the record of all spending by day.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::session;
 use crate::spending::{
@@ -18,19 +22,20 @@ use crate::tx::Tx;
 
 const BUDGETS_MAX: usize = 10_000;
 
-/// Creates a budget, or changes one and keeps its spending.
+/// Creates a budget, or changes the budget that has the same scope, period and unit. A changed budget keeps the amount spent so
+/// far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetBudget {
     pub scope: String,
     pub period: Period,
     pub unit: Unit,
     pub amount: u64,
-    /// What happens to a request that the budget does not cover. `None` keeps the present action; a new budget then gets `park`, which
-    /// makes the session wait.
+    /// What happens to a model request that the budget does not cover. With `None`, an existing budget keeps its action, and a
+    /// new budget gets `Action::Park`, which makes the session wait.
     pub action: Option<Action>,
     /// The time zone in which the periods begin and end.
     pub time_zone: String,
-    /// The current period in that zone.
+    /// The start and end of the current period in `time_zone`.
     pub window: Window,
 }
 
@@ -40,7 +45,7 @@ impl CommandHandler for SetBudget {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(&(&self.scope, self.period, self.unit, self.amount, self.action))
+        hash_payload::<Self>(&(&self.scope, self.period, self.unit, self.amount, self.action))
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -54,38 +59,45 @@ impl CommandHandler for SetBudget {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
         self.check(state)?;
-        let before =
+        let existing =
             budgets(state, Some(&self.scope)).find(|old| (old.period, old.unit) == (self.period, self.unit));
-        if before.is_none() && budgets(state, None).count() >= BUDGETS_MAX {
+        if existing.is_none() && budgets(state, None).count() >= BUDGETS_MAX {
             let message = format!("there are {BUDGETS_MAX} budgets already");
-            return Err(Rejected::new(Code::TooMany, message, "stratavore budget remove"));
+            return Err(Rejected::new(
+                Code::TooMany,
+                message,
+                "run `stratavore budget remove` to remove one",
+            ));
         }
         // The existing budget's spending carries over only if its window has not ended.
-        let current = before.filter(|before| before.window.contains(tx.now()));
+        let ongoing = existing.filter(|existing| existing.window.contains(tx.now()));
         let mut budget = Budget {
             scope: self.scope.clone(),
             period: self.period,
             unit: self.unit,
             amount: self.amount,
-            action: self.action.or_else(|| before.map(|before| before.action)).unwrap_or(Action::Park),
+            action: self.action.or_else(|| existing.map(|existing| existing.action)).unwrap_or(Action::Park),
             time_zone: self.time_zone.clone(),
-            // Hosts hold grants until the end time that they were given, so a new zone applies from the next window on.
-            window: current.map_or(self.window, |current| current.window),
-            // The log position at which the window began. Grants from before it are invalid.
-            opened: current.map_or_else(|| tx.epoch(), |current| current.opened),
-            spent: current.map_or_else(|| self.billed(state), |current| current.spent),
-            granted: current.map_or(0, |current| current.granted),
-            // The cost of the largest request that has had to wait for grants to be returned.
+            // An ongoing window is kept, because hosts have grants that last until its end. A new time zone therefore applies
+            // from the next window on.
+            window: ongoing.map_or(self.window, |ongoing| ongoing.window),
+            // The Raft log position at which the window began; `tx.epoch()` is the position of this command. Grants that were
+            // issued before that position are invalid.
+            opened: ongoing.map_or_else(|| tx.epoch(), |ongoing| ongoing.opened),
+            spent: ongoing.map_or_else(|| self.billed_in_window(state), |ongoing| ongoing.spent),
+            granted: ongoing.map_or(0, |ongoing| ongoing.granted),
+            // The cost of the largest model request that has had to wait for hosts to give back unused grants.
             wanted: 0,
-            // The highest percentage that an event has warned of. Raising the amount lets the warnings start again.
-            warned: current
-                .filter(|current| current.amount >= self.amount)
-                .map_or(0, |current| current.warned),
+            // The highest percentage of the amount for which a warning was emitted. Raising the amount resets it.
+            warned: ongoing
+                .filter(|ongoing| ongoing.amount >= self.amount)
+                .map_or(0, |ongoing| ongoing.warned),
         };
-        Budget::event(&self.scope, tx, EventKind::BudgetSet, &budget.to_string());
+        Budget::emit_event(&self.scope, tx, EventKind::BudgetSet, &budget.to_string());
+        // A budget also emits an event when it refuses a model request, but no request is involved here.
         let request_refused = false;
-        for (kind, reason) in budget.warnings(request_refused) {
-            Budget::event(&self.scope, tx, kind, &reason);
+        for (kind, reason) in budget.take_due_warnings(request_refused) {
+            Budget::emit_event(&self.scope, tx, kind, &reason);
         }
         tx.put(Spending::Budget(budget).into());
         Ok(Success::done(Reply::Done))
@@ -96,7 +108,11 @@ impl SetBudget {
     fn check(&self, state: &State) -> Result<(), Rejected> {
         if self.amount > AMOUNT_MAX {
             let message = format!("a budget has at most {AMOUNT_MAX} tokens, or a billion dollars");
-            return Err(Rejected::bad_argument("amount", message, "for no limit: stratavore budget remove"));
+            return Err(Rejected::bad_argument(
+                "amount",
+                message,
+                "to have no limit, run `stratavore budget remove`",
+            ));
         }
         if self.period == Period::Total && !self.scope.starts_with("session:") {
             let next = "add --scope session:NAME, or choose a period";
@@ -105,14 +121,15 @@ impl SetBudget {
         let bad_name = |error| Rejected::bad_name("scope", &error);
         match self.scope.split_once(':') {
             None if self.scope == GLOBAL => Ok(()),
+            // `file:PROJECT` is the scope of the budget that a project's `.stratavore.yaml` sets.
             Some(("project" | "file", name)) => {
-                known_project(state, &name.parse().map_err(bad_name)?).map(drop)
+                require_project(state, &name.parse().map_err(bad_name)?).map(drop)
             }
             Some(("session", id)) => {
-                session::known_session(state, id.parse().map_err(|_| session::not_found(id))?).map(drop)
+                session::require_session(state, id.parse().map_err(|_| session::not_found(id))?).map(drop)
             }
             Some(("user", name)) => state.user(&name.parse().map_err(bad_name)?).map(drop).ok_or_else(|| {
-                let next = "`stratavore tokens --by person` names those who have spent something";
+                let next = "run `stratavore tokens --by person` to list the users who have spent something";
                 Rejected::new(Code::BudgetNotFound, format!("there is no user {name}"), next)
             }),
             _ => {
@@ -126,20 +143,22 @@ impl SetBudget {
         }
     }
 
-    /// What the bill shows for the days that began within the window. It is 0 for a session's budget, because the bill does not track
-    /// sessions.
-    fn billed(&self, state: &State) -> u64 {
+    /// Returns this scope's spending according to the bill, summed over the days whose start lies in the window. It is 0 for the
+    /// scopes `session:` and `file:`, which the bill does not track.
+    fn billed_in_window(&self, state: &State) -> u64 {
         let is_in_scope = |charge: &&Charge| match self.scope.split_once(':') {
             Some(("project", name)) => charge.project == name,
             Some(("user", name)) => charge.person == name,
+            // Only the global scope has no colon, and it includes every charge.
             other => other.is_none(),
         };
         let amount = |charge: &Charge| match self.unit {
             Unit::Tokens => charge.usage.tokens(),
+            // Usage that a subscription covers does not count as dollars spent.
             Unit::MicroUsd if charge.item.subscription => 0,
             Unit::MicroUsd => charge.usage.micro_usd,
         };
         let days = self.window.since.0.div_ceil(DAY_MS)..self.window.until.0.div_ceil(DAY_MS);
-        Bill::of(state, days).charges().filter(is_in_scope).map(amount).fold(0, u64::saturating_add)
+        Bill::for_days(state, days).charges().filter(is_in_scope).map(amount).fold(0, u64::saturating_add)
     }
 }

@@ -1,8 +1,13 @@
 //! The replicated command `SetMaintenance`, behind `stratavore cluster maintenance` (rule P13 in docs/protocol.md).
 //!
-//! *Maintenance* is an announced absence of the nodes, during which leases and holds are extended (widened). A host's *lease* is how long
-//! it counts as present; the leader renews it with *grants*. A runner's *hold* is how long it may keep running while its host has no
-//! contact with the leader. A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere.
+//! *Maintenance* is an announced absence of the Raft nodes, during which leases and holds are extended ("widened" in field
+//! names). A host's *lease* is how long the host counts as present; the leader renews it with *grants*. The *hold* of a runner (a
+//! program on a host) is how long the runner is allowed to keep running while its host has no contact with the leader. A *fence*
+//! is the leader's declaration that the runners on a silent host are dead, which allows them to start elsewhere.
+//!
+//! From each grant, a host computes the *deadlines* by which it must have stopped its runners. A *host epoch* begins when the
+//! cluster admits a host that connects, and lasts until the host is fenced or connects after a reboot. Only a host that has a
+//! host epoch gets grants.
 
 use std::sync::Arc;
 
@@ -10,7 +15,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::{ClusterRecord, Maintenance};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::identity::Actor;
@@ -19,8 +24,10 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Extends every hold for a while, so that no runner stops while the nodes are away. If a node sends this before it stops, the maintenance
-/// is automatic, and the leader may end it early. Only a person can end what a person has set.
+/// Extends every hold for a while, so that no runner stops while the nodes are away.
+///
+/// A node can send this command itself before it shuts down. Such maintenance is *automatic*, and the leader is allowed to end it
+/// early. Maintenance that a person has set can be ended early only by a person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SetMaintenance {
     /// How long the maintenance lasts from now; 0 ends it.
@@ -36,7 +43,7 @@ impl CommandHandler for SetMaintenance {
     }
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -59,29 +66,33 @@ impl CommandHandler for SetMaintenance {
             return Err(Rejected::new(Code::NotAllowed, message, "it ends by itself, or with --end"));
         }
         let maintenance = match self.for_ms {
-            0 => cluster.maintenance.map(|current| current.ended_by(now)),
-            hold_ms => {
-                Some(Maintenance { until: now.plus(hold_ms), hold_ms, at: tx.position.index, automatic })
-            }
+            0 => cluster.maintenance.map(|current| current.ending_no_later_than(now)),
+            // Every lease and hold is extended by the length of the maintenance. `at` is the Raft index of this command.
+            extension_ms => Some(Maintenance {
+                until: now.plus(extension_ms),
+                hold_ms: extension_ms,
+                at: tx.position.index,
+                automatic,
+            }),
         };
-        tx.event(EventKind::ClusterMaintenance, &format!("for {} ms", self.for_ms));
+        tx.emit_event(EventKind::ClusterMaintenance, &format!("for {} ms", self.for_ms));
         tx.put(Row::Cluster(Arc::new(ClusterRecord { maintenance, ..cluster })));
         extend_all_leases(tx, self.for_ms);
         Ok(Success::done(Reply::Done))
     }
 }
 
-/// Records the extension in the row of each host that may get extended grants from now on. A row keeps the largest extension until the host
-/// confirms that its deadlines are back to normal.
+/// Records the extension in the row (the `HostRecord`) of each host that can get extended grants from now on. A row keeps the
+/// largest extension until the host confirms that its deadlines are back to normal. The command `LeaseBounded` records that.
 fn extend_all_leases(tx: &mut Tx<'_>, widen_ms: u64) {
-    // An unreachable host is granted nothing, so it is skipped; its row gets the extension when it is reachable again. Clusters before
-    // version 6 do not skip it.
-    let is_version_6 = tx.state().is_at(VERSION_6);
-    let may_get_grants = |host: &HostRecord| {
-        host.state == HostState::Ready || (!is_version_6 && host.state != HostState::Removed)
+    // An unreachable host is granted nothing, so it is skipped; its row gets the extension when it is reachable again. Older
+    // releases did not skip such a host. All nodes must compute the same state, so the skipping starts only at cluster version 6.
+    let is_at_least_version_6 = tx.state().is_version_at_least(VERSION_6);
+    let can_get_grants = |host: &HostRecord| {
+        host.state == HostState::Ready || (!is_at_least_version_6 && host.state != HostState::Removed)
     };
     let needs_extension = |host: &&HostRecord| {
-        host.host_epoch.is_some() && may_get_grants(host) && host.lease.widened_ms < widen_ms
+        host.host_epoch.is_some() && can_get_grants(host) && host.lease.widened_ms < widen_ms
     };
     let hosts: Vec<_> = tx.state().hosts().filter(needs_extension).cloned().collect();
     for host in hosts {
@@ -94,12 +105,13 @@ mod tests {
     use super::*;
     use crate::Command;
     use crate::OnDisconnect::{Keep, Stop};
-    use crate::lab::{HOLD_WAITED, LEASE_WAITED, Lab};
-    use crate::query::{any_finite_hold, coverable, grant_terms};
+    use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_FOR_LEASE_MS};
+    use crate::query::{coverable_runners, grant_terms, would_any_runner_stop};
 
     const MINUTE: u64 = 60_000;
 
-    // The last argument of `Lab::placed`: whether the runner is known to run.
+    // Values for `running` in `Lab::place_runner(host, policy, running)`: whether the runner is known to be running. `policy`
+    // says what happens to the runner when its host loses contact: `Stop` after the hold, or `Keep` running.
     const RUNNING: bool = true;
     const STARTING: bool = false;
 
@@ -108,24 +120,26 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, b) = lab.two_hosts(4);
-        lab.lease_bounded(a).unwrap();
-        let (runner, _) = lab.placed(a, Stop, RUNNING);
-        let (starting, _) = lab.placed(a, Keep, STARTING);
-        lab.maintenance(20 * MINUTE).unwrap();
+        lab.confirm_normal_deadlines(a).unwrap();
+        let (runner, _) = lab.place_runner(a, Stop, RUNNING);
+        let (starting, _) = lab.place_runner(a, Keep, STARTING);
+        lab.set_maintenance(20 * MINUTE).unwrap();
         assert_eq!(grant_terms(&lab.state, a).unwrap().widen_ms, 20 * MINUTE);
-        assert!(lab.fence(a, HOLD_WAITED, &[runner]).is_err());
-        assert!(lab.fence(a, LEASE_WAITED, &[starting]).is_err());
-        // The maintenance has expired, so new grants are not extended. But a fence still waits longer until the host confirms that.
-        lab.pass(21 * MINUTE);
-        // Any command will do to advance the cluster's time.
+        // The host has been silent for a normal hold or a normal lease. With the extension, that is too short for a fence.
+        assert!(lab.fence(a, HOLD_EXPIRED_MS, &[runner]).is_err());
+        assert!(lab.fence(a, WAIT_FOR_LEASE_MS, &[starting]).is_err());
+        // Once the maintenance has expired, new grants are not extended, and they ask the host to shorten its deadlines. A
+        // fence still needs the longer silence until the host confirms that it has done so.
+        lab.advance_clock(21 * MINUTE);
+        // The cluster's time advances only when a command is applied. Which command does not matter.
         lab.cordon("b", true).unwrap();
         let terms = grant_terms(&lab.state, a).unwrap();
-        assert_eq!((terms.widen_ms, terms.lower), (0, true));
-        assert!(lab.fence(a, HOLD_WAITED, &[runner]).is_err());
-        lab.lease_bounded(a).unwrap();
+        assert_eq!((terms.widen_ms, terms.must_shorten_deadlines), (0, true));
+        assert!(lab.fence(a, HOLD_EXPIRED_MS, &[runner]).is_err());
+        lab.confirm_normal_deadlines(a).unwrap();
         assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, 0);
-        lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
-        // The other host has not reported that.
+        lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
+        // The other host has not confirmed normal deadlines, so its row keeps the extension.
         assert_eq!(lab.state.host(b).unwrap().lease.widened_ms, 20 * MINUTE);
     }
 
@@ -134,33 +148,39 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
-        let (_, _) = lab.placed(a, Stop, RUNNING);
-        lab.maintenance(20 * MINUTE).unwrap();
-        lab.lease_bounded(a).unwrap();
-        assert_eq!(coverable(&lab.state, a)[0].hold_ms, 20 * MINUTE + 120_000);
-        // A new host epoch during maintenance gets the extension too.
+        let (_, _) = lab.place_runner(a, Stop, RUNNING);
+        lab.set_maintenance(20 * MINUTE).unwrap();
+        lab.confirm_normal_deadlines(a).unwrap();
+        // `coverable_runners` lists the runners that a fence can declare dead. The default hold is 120 s.
+        assert_eq!(coverable_runners(&lab.state, a)[0].hold_ms, 20 * MINUTE + 120_000);
+        // The host reconnects after a reboot. Its new host epoch gets the extension too.
         lab.connect(a, "boot-a2", 2, vec![]);
         assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, 20 * MINUTE);
-        lab.maintenance(0).unwrap();
+        lab.set_maintenance(0).unwrap();
         assert_eq!(grant_terms(&lab.state, a).unwrap().widen_ms, 0);
-        assert!(grant_terms(&lab.state, a).unwrap().lower);
+        assert!(grant_terms(&lab.state, a).unwrap().must_shorten_deadlines);
     }
 
     #[test]
     fn p4_a_clock_that_is_set_back_does_not_bring_maintenance_back() {
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
-        lab.maintenance(20 * MINUTE).unwrap();
-        let true_time = lab.now;
-        lab.pass(21 * MINUTE);
+        lab.set_maintenance(20 * MINUTE).unwrap();
+        let maintenance_start = lab.now;
+        lab.advance_clock(21 * MINUTE);
         lab.cordon("b", true).unwrap();
-        lab.lease_bounded(a).unwrap();
-        lab.user(Command::ResetClock(crate::command::ResetClock { to: true_time })).unwrap();
+        lab.confirm_normal_deadlines(a).unwrap();
+        lab.apply_as_admin(Command::ResetClock(crate::command::ResetClock { to: maintenance_start }))
+            .unwrap();
         let terms = grant_terms(&lab.state, a).unwrap();
-        assert_eq!((terms.widen_ms, terms.lower), (0, false));
-        lab.now = true_time;
+        assert_eq!((terms.widen_ms, terms.must_shorten_deadlines), (0, false));
+        lab.now = maintenance_start;
         let b = lab.state.host_named(&"b".parse().unwrap()).unwrap().id;
-        assert_eq!(grant_terms(&lab.state, b).unwrap().widen_ms, 0, "not even where it may still be held");
+        assert_eq!(
+            grant_terms(&lab.state, b).unwrap().widen_ms,
+            0,
+            "a host whose row still has the extension gets no extended grant either"
+        );
     }
 
     #[test]
@@ -168,17 +188,19 @@ mod tests {
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
         let host_epoch = lab.state.host(a).unwrap().host_epoch.unwrap();
-        lab.maintenance(MINUTE).unwrap();
-        lab.pass(10 * MINUTE);
-        let before =
+        lab.set_maintenance(MINUTE).unwrap();
+        lab.advance_clock(10 * MINUTE);
+        // `maintenance: 0` says that the confirmation was made before any maintenance was set. The error code `Fenced` means here
+        // that the confirmation is outdated.
+        let outdated_confirmation =
             Command::LeaseBounded(crate::command::LeaseBounded { host: a, host_epoch, maintenance: 0 });
-        assert_eq!(lab.system(before).unwrap_err().code, Code::Fenced);
+        assert_eq!(lab.apply_as_system(outdated_confirmation).unwrap_err().code, Code::Fenced);
         assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, MINUTE);
-        lab.lease_bounded(a).unwrap();
+        lab.confirm_normal_deadlines(a).unwrap();
         assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, 0);
     }
 
-    fn set(for_ms: u64) -> Command {
+    fn maintenance_command(for_ms: u64) -> Command {
         Command::SetMaintenance(SetMaintenance { for_ms })
     }
 
@@ -187,53 +209,57 @@ mod tests {
     }
 
     #[test]
-    fn p13_a_leader_ends_what_a_node_set_and_not_what_a_person_set() {
+    fn p13_the_leader_can_end_maintenance_set_by_a_node_but_not_by_a_person() {
         let mut lab = Lab::new();
         lab.two_hosts(4);
-        lab.as_node(set(20 * MINUTE)).unwrap();
+        lab.as_node(maintenance_command(20 * MINUTE)).unwrap();
         assert!(current_maintenance(&lab).automatic);
-        lab.system(set(0)).unwrap();
+        lab.apply_as_system(maintenance_command(0)).unwrap();
         assert_eq!(lab.state.cluster().unwrap().maintenance_extension_ms(lab.state.now()), 0);
-        lab.maintenance(20 * MINUTE).unwrap();
+        lab.set_maintenance(20 * MINUTE).unwrap();
         let set_by_person = current_maintenance(&lab);
-        assert_eq!(lab.system(set(0)).unwrap_err().code, Code::NotAllowed);
-        assert_eq!(lab.as_node(set(MINUTE)).unwrap_err().code, Code::NotAllowed);
+        assert_eq!(lab.apply_as_system(maintenance_command(0)).unwrap_err().code, Code::NotAllowed);
+        assert_eq!(lab.as_node(maintenance_command(MINUTE)).unwrap_err().code, Code::NotAllowed);
         assert_eq!(current_maintenance(&lab), set_by_person);
-        // A person may end both, and set a longer one over a node's.
-        lab.maintenance(0).unwrap();
-        lab.as_node(set(MINUTE)).unwrap();
-        lab.maintenance(20 * MINUTE).unwrap();
+        // A person can end either kind of maintenance, and can replace a node's maintenance with a longer one.
+        lab.set_maintenance(0).unwrap();
+        lab.as_node(maintenance_command(MINUTE)).unwrap();
+        lab.set_maintenance(20 * MINUTE).unwrap();
         assert!(!current_maintenance(&lab).automatic);
-        // Expired maintenance blocks nothing.
-        lab.pass(21 * MINUTE);
+        // After a person's maintenance has expired, a node can set maintenance again.
+        lab.advance_clock(21 * MINUTE);
         lab.cordon("b", true).unwrap();
-        lab.as_node(set(MINUTE)).unwrap();
+        lab.as_node(maintenance_command(MINUTE)).unwrap();
         assert!(current_maintenance(&lab).automatic);
     }
 
     #[test]
-    fn p13_only_runners_with_deadlines_need_maintenance() {
+    fn p13_automatic_maintenance_is_needed_only_if_a_runner_has_a_deadline() {
+        // Before a node shuts down, it sets maintenance only if `would_any_runner_stop` is true.
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let alone = lab.host("a", 4);
-        lab.placed(alone, Stop, RUNNING);
-        assert!(!any_finite_hold(&lab.state), "the only host's lease is unbounded");
-        lab.host("b", 4);
-        assert!(any_finite_hold(&lab.state), "its shims may hold deadlines from now on");
+        let only_host = lab.add_connected_host("a", 4);
+        lab.place_runner(only_host, Stop, RUNNING);
+        assert!(!would_any_runner_stop(&lab.state), "the lease of a cluster's only host never expires");
+        lab.add_connected_host("b", 4);
+        assert!(would_any_runner_stop(&lab.state), "with a second host, the runner can get a deadline");
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
-        lab.placed(a, Keep, RUNNING);
-        assert!(!any_finite_hold(&lab.state), "what is kept lives on");
-        lab.placed(a, Keep, STARTING);
-        assert!(any_finite_hold(&lab.state), "until it is known to run it has a lease (P10)");
+        lab.place_runner(a, Keep, RUNNING);
+        assert!(!would_any_runner_stop(&lab.state), "a running `Keep` runner has no deadline");
+        lab.place_runner(a, Keep, STARTING);
+        assert!(
+            would_any_runner_stop(&lab.state),
+            "a `Keep` runner has a deadline until it is known to be running (rule P10)"
+        );
     }
 
     #[test]
-    fn p13_at_most_half_an_hour() {
+    fn p13_maintenance_lasts_at_most_half_an_hour() {
         let mut lab = Lab::new();
-        assert_eq!(lab.maintenance(30 * MINUTE + 1).unwrap_err().code, Code::BadArgument);
-        lab.maintenance(30 * MINUTE).unwrap();
+        assert_eq!(lab.set_maintenance(30 * MINUTE + 1).unwrap_err().code, Code::BadArgument);
+        lab.set_maintenance(30 * MINUTE).unwrap();
         assert_eq!(lab.events_of(EventKind::ClusterMaintenance), 1);
     }
 }

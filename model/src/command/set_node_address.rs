@@ -1,8 +1,9 @@
-//! The replicated command `SetNodeAddress` records where a node listens (`stratavored run --advertise`) and which version it runs.
+//! The replicated command `SetNodeAddress` records where a node listens (`stratavored run --advertise`) and which version it
+//! runs.
 
 use std::net::IpAddr;
 
-use super::finalize::check_new_enough;
+use super::finalize::check_supports_cluster_version;
 use crate::cluster::{NodeAddresses, NodeRecord};
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::id::NodeId;
@@ -17,16 +18,16 @@ use crate::tx::Tx;
 pub struct SetNodeAddress {
     pub node: NodeId,
     pub addresses: NodeAddresses,
-    /// The release of the node's program.
+    /// The release of the node's program, such as "0.1.0".
     pub version: String,
-    /// The newest cluster version that the node's program supports. The cluster version determines how log entries are applied (rule P22
-    /// in docs/protocol.md).
+    /// The newest cluster version that the node's program supports. The *cluster version* is a number that all nodes share. It
+    /// determines how they apply Raft log entries (rule P22 in docs/protocol.md).
     pub max_version: u32,
 }
 
 impl CommandHandler for SetNodeAddress {
     const NAME: &'static str = "set_node_address";
-    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const ALLOWED_SENDERS: Senders = Senders::Custom; // `is_allowed_for` decides.
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Node(self.node) || Senders::Users.includes(actor)
@@ -39,8 +40,11 @@ impl CommandHandler for SetNodeAddress {
             return Err(Rejected::new(Code::NodeNotFound, message, "see `stratavore cluster status`"));
         };
         check_addresses(&self.addresses)?;
-        check_new_enough(tx.state().cluster().map_or(1, |cluster| cluster.version), self.max_version)?;
-        self.check_reach(tx)?;
+        check_supports_cluster_version(
+            tx.state().cluster().map_or(1, |cluster| cluster.version),
+            self.max_version,
+        )?;
+        self.check_reachable_by_peers(tx)?;
         let max_version = self.max_version;
         let (addresses, version) = (self.addresses.clone(), truncate_text(&self.version));
         tx.put(Row::from(NodeRecord { addresses, version, max_version, ..node }));
@@ -49,17 +53,18 @@ impl CommandHandler for SetNodeAddress {
 }
 
 impl SetNodeAddress {
-    /// Refuses a loopback address if another node has a remote one. Nodes may move from loopback to remote addresses one at a time, but not
-    /// back (rule P21).
-    fn check_reach(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
-        let remote_node = other_reach(tx, Reach::Loopback, Some(self.node));
+    /// Refuses a loopback address if another node has a remote address. Nodes can therefore switch from loopback to remote
+    /// addresses one at a time, but cannot switch back (rule P21).
+    fn check_reachable_by_peers(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
+        let remote_node = find_node_with_other_reach(tx, Reach::Loopback, Some(self.node));
         let Some(other) = remote_node.filter(|_| Reach::of(&self.addresses) == Reach::Loopback) else {
             return Ok(());
         };
-        let (raft, there) = (&self.addresses.raft, &other.addresses.raft);
-        let message = format!("{raft} is loopback, and node {} at {there} could not dial it", other.id);
+        let (address, other_address) = (&self.addresses.raft, &other.addresses.raft);
+        let message =
+            format!("{address} is loopback, and node {} at {other_address} could not dial it", other.id);
         let next_step = "start the node with `--advertise HOST`, a name or address that the others reach";
-        Err(Rejected::new(Code::LoopbackAddress, message, next_step).field("addresses"))
+        Err(Rejected::new(Code::LoopbackAddress, message, next_step).with_field("addresses"))
     }
 }
 
@@ -68,6 +73,7 @@ impl SetNodeAddress {
 pub(super) enum Reach {
     /// From this machine only.
     Loopback,
+    /// From other machines too.
     Remote,
 }
 
@@ -85,8 +91,12 @@ impl Reach {
     }
 }
 
-/// A current member other than `except` whose reach differs from `reach`.
-pub(super) fn other_reach(tx: &Tx<'_>, reach: Reach, except: Option<NodeId>) -> Option<NodeRecord> {
+/// Finds a node whose reach differs from `reach`. Ignores removed nodes and the node `except`.
+pub(super) fn find_node_with_other_reach(
+    tx: &Tx<'_>,
+    reach: Reach,
+    except: Option<NodeId>,
+) -> Option<NodeRecord> {
     let differs =
         |node: &&NodeRecord| !node.removed && Some(node.id) != except && Reach::of(&node.addresses) != reach;
     tx.state().nodes().find(differs).cloned()
@@ -113,11 +123,11 @@ mod tests {
     use crate::lab::Lab;
 
     #[test]
-    fn a_node_may_change_only_its_own_address() {
-        // `as_node` sends a command as node 1, and `user` sends it as a user.
+    fn a_node_is_allowed_to_change_only_its_own_address() {
+        // `Lab` applies commands to a test state. Its `as_node` sends a command as node 1.
         let mut lab = Lab::new();
         let addresses = NodeAddresses { grpc: "10.0.0.1:50051".into(), ..NodeAddresses::default() };
-        let set = |node| {
+        let set_address = |node| {
             let addresses = addresses.clone();
             Command::SetNodeAddress(SetNodeAddress {
                 node: NodeId(node),
@@ -126,9 +136,9 @@ mod tests {
                 max_version: crate::NEWEST_CLUSTER_VERSION,
             })
         };
-        lab.as_node(set(1)).unwrap();
+        lab.as_node(set_address(1)).unwrap();
         assert_eq!(lab.state.node(NodeId(1)).unwrap().addresses.grpc, "10.0.0.1:50051");
-        assert_eq!(lab.as_node(set(2)).unwrap_err().code, Code::NotAllowed);
-        assert_eq!(lab.user(set(2)).unwrap_err().code, Code::NodeNotFound);
+        assert_eq!(lab.as_node(set_address(2)).unwrap_err().code, Code::NotAllowed);
+        assert_eq!(lab.apply_as_admin(set_address(2)).unwrap_err().code, Code::NodeNotFound);
     }
 }

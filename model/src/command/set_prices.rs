@@ -1,18 +1,19 @@
-//! The replicated command `SetPrices`, behind `stratavore prices set`. The price list gives the cost of each AI model's tokens.
+//! The replicated command `SetPrices`, which implements `stratavore prices set`. The price list says what each language model
+//! charges for its input and output tokens.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Prices, Spending};
 use crate::tx::Tx;
 
-/// Replaces the price list. The proposing node has already parsed and checked the text.
+/// Replaces the price list. The node that proposes this command has already parsed and checked `text`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetPrices {
     /// The date that the list states for its prices.
     pub date: String,
-    /// The whole list, as the user has sent it.
+    /// The whole list, exactly as the user sent it.
     pub text: String,
 }
 
@@ -22,7 +23,7 @@ impl CommandHandler for SetPrices {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(&self.text)
+        hash_payload::<Self>(&self.text)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -31,7 +32,7 @@ impl CommandHandler for SetPrices {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         tx.put(Spending::Prices(Prices { text: self.text.clone() }).into());
-        tx.event(EventKind::PricesSet, &self.date);
+        tx.emit_event(EventKind::PricesSet, &self.date);
         Ok(Success::done(Reply::Done))
     }
 }

@@ -1,24 +1,27 @@
-//! The replicated command `SetQuota`, behind `stratavore quotas set` for a project's `max-runners`. A project may have only so many runners
-//! at once; a runner that counts towards that limit is `admitted` and holds a quota place. An operator can exempt a runner from quotas
-//! and budgets; the field `god` of its spec then holds the reason, and is empty otherwise.
+//! The replicated command `SetQuota`, which implements `stratavore quotas set PROJECT max-runners N`.
+//!
+//! A *runner* is a program that the cluster runs for a project. The quota limits how many runners of the project are
+//! *admitted*, that is, allowed to run. The other runners wait until they are admitted.
 
 use std::cmp::Reverse;
 
 use serde::Serialize;
 
-use super::create_project::check_quota;
+use super::create_project::check_max_runners;
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::lifecycle::admit_waiting;
 use crate::project::ProjectRecord;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::row::Row;
 use crate::runner::{QUOTA_REACHED, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// Sets how many runners of a project may be live at a time. Lowering the number ends no runner; runners that have not started wait.
+/// Sets a project's quota. Lowering it does not stop any runner; it affects only runners that have not started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SetQuota {
     pub project: ProjectName,
@@ -28,10 +31,12 @@ pub struct SetQuota {
 impl CommandHandler for SetQuota {
     const NAME: &'static str = "set_quota";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The backlog consists of the events that still await export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
+    // The hash is used to check that a retried request has the same content as the original.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -44,32 +49,37 @@ impl CommandHandler for SetQuota {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let project = known_project(tx.state(), &self.project)?.clone();
-        check_quota(self.max_runners)?;
+        let project = require_project(tx.state(), &self.project)?.clone();
+        check_max_runners(self.max_runners)?;
         let reason = format!("max_runners {} -> {}", project.max_runners, self.max_runners);
         tx.put(Row::from(ProjectRecord { max_runners: self.max_runners, ..project }));
-        tx.project_event(EventKind::QuotaSet, &self.project, &reason);
-        // Older nodes do not withdraw places, so this waits until the whole cluster is at version 6 or later.
-        if tx.state().is_at(VERSION_6) {
-            self.withdraw_surplus_places(tx);
+        tx.emit_project_event(EventKind::QuotaSet, &self.project, &reason);
+        // All nodes must reach the same state, and older releases lack this step. It therefore runs only once the cluster
+        // version (the set of features in force) is 6 or later.
+        if tx.state().is_version_at_least(VERSION_6) {
+            self.revoke_surplus_admissions(tx);
         }
         admit_waiting(tx, &self.project);
-        Ok(Success::project(self.project.clone()))
+        Ok(Success::with_project_name(self.project.clone()))
     }
 }
 
 impl SetQuota {
-    /// If more runners are admitted than the new quota allows, takes the quota places of pending ones back, newest first.
-    fn withdraw_surplus_places(&self, tx: &mut Tx<'_>) {
-        let surplus = tx.state().admitted(&self.project).saturating_sub(self.max_runners) as usize;
-        let may_withdraw = |runner: &&RunnerRecord| {
+    /// If more runners are admitted than the new quota allows, revokes the admission of runners that have no host yet
+    /// (`Pending`), beginning at the back of the queue.
+    fn revoke_surplus_admissions(&self, tx: &mut Tx<'_>) {
+        let surplus =
+            tx.state().admitted_runner_count(&self.project).saturating_sub(self.max_runners) as usize;
+        // If an operator has exempted a runner from quotas, `spec.god` holds the operator's reason. Otherwise it is empty.
+        let is_revocable = |runner: &&RunnerRecord| {
             runner.admitted && runner.state == RunnerState::Pending && runner.spec.god.is_empty()
         };
         let mut pending: Vec<_> =
-            tx.state().runners_of(&self.project).filter(may_withdraw).cloned().collect();
+            tx.state().live_runners_of(&self.project).filter(is_revocable).cloned().collect();
+        // `queued` is the runner's place in the queue.
         pending.sort_by_key(|runner| Reverse((runner.queued, runner.id)));
         for runner in pending.into_iter().take(surplus) {
-            tx.runner_event(EventKind::RunnerQueued, &runner, QUOTA_REACHED);
+            tx.emit_runner_event(EventKind::RunnerQueued, &runner, QUOTA_REACHED);
             tx.put_runner(RunnerRecord { admitted: false, reason: QUOTA_REACHED.into(), ..runner });
         }
     }
@@ -77,30 +87,34 @@ impl SetQuota {
 
 #[cfg(test)]
 mod tests {
+    //! `Lab` is an in-memory cluster. The number that its methods take is the quota for `create_project`, the number of runners
+    //! for `launch`, and the host's capacity in runners for `add_connected_host`. `assign` places a runner on a host. The prefix
+    //! `p22_` refers to rule P22 in docs/protocol.md.
+
     use crate::Code;
     use crate::command::VERSION_6;
     use crate::lab::Lab;
     use crate::runner::QUOTA_REACHED;
 
     #[test]
-    fn p22_raising_admits_who_waited_longest_and_lowering_takes_back_since_version_6() {
+    fn p22_a_higher_quota_admits_the_oldest_runner_and_from_version_6_a_lower_quota_revokes_admissions() {
         for (version, still_admitted) in [(5, 2), (VERSION_6, 1)] {
-            let mut lab = crate::lab::founded_at(version);
+            let mut lab = crate::lab::lab_at_cluster_version(version);
             lab.create_project("web", 1).unwrap();
             let runners = lab.launch("web", 3);
-            assert_eq!(lab.state.admitted(&lab.project("web").name), 1);
+            assert_eq!(lab.state.admitted_runner_count(&lab.project("web").name), 1);
             lab.set_quota("web", 2).unwrap();
             assert!(lab.state.runner(runners[1]).unwrap().admitted);
             assert!(!lab.state.runner(runners[2]).unwrap().admitted);
             lab.set_quota("web", 1).unwrap();
-            assert_eq!(lab.state.admitted(&lab.project("web").name), still_admitted);
+            assert_eq!(lab.state.admitted_runner_count(&lab.project("web").name), still_admitted);
         }
     }
 
     #[test]
     fn a_lowered_quota_applies_to_pending_runners() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 9);
+        let host = lab.add_connected_host("a", 9);
         lab.create_project("web", 5).unwrap();
         let runners = lab.launch("web", 4);
         lab.assign(runners[3], host).unwrap();
@@ -112,13 +126,13 @@ mod tests {
         }
         lab.set_quota("web", 3).unwrap();
         lab.assign(runners[1], host).unwrap();
-        // With the quota below the number running, nothing ends and nothing starts.
+        // Three runners have a host. A quota below that number leaves all three admitted.
         lab.set_quota("web", 1).unwrap();
-        assert_eq!(lab.state.admitted(&lab.project("web").name), 3);
+        assert_eq!(lab.state.admitted_runner_count(&lab.project("web").name), 3);
     }
 
     #[test]
-    fn refuses_zero_and_unknown_projects() {
+    fn a_quota_of_zero_and_an_unknown_project_are_refused() {
         let mut lab = Lab::new();
         lab.create_project("web", 1).unwrap();
         assert_eq!(lab.set_quota("web", 0).unwrap_err().code, Code::BadArgument);

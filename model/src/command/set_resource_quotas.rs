@@ -1,28 +1,35 @@
-//! The replicated command `SetResourceQuotas` sets any quota except a project's number of runners. It is behind `stratavore quotas set`,
-//! and the leader proposes it when the `quotas` section of its configuration changes.
+//! The replicated command `SetResourceQuotas`, which limits the CPU, the memory and the number of runners (programs that the
+//! cluster runs). It sets these quotas for the whole cluster, or the CPU and memory quotas for one project.
+//!
+//! Users send the command with `stratavore quotas set`. The Raft leader also proposes it when the `quotas` section of the
+//! leader's configuration changes.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
 use crate::project::ProjectRecord;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::quota::{Quotas, Resource, check_amount};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Changes the quotas that are checked when a runner is placed on a host. For each amount, `None` leaves it unchanged and 0 removes the
-/// limit. Lowering a quota ends no runner.
+/// Changes the quotas that are checked when a runner is placed on a host. For each amount, `None` leaves the quota unchanged and
+/// 0 removes the limit. Lowering a quota does not stop any runner.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct SetResourceQuotas {
     /// The project whose quotas to change, or `None` for the global quotas.
     pub project: Option<ProjectName>,
-    /// Allowed only for the global quota; [`super::SetQuota`] sets a project's.
+    /// The maximum number of runners. This field is allowed only if `project` is `None`. A project's limit on runners is set with
+    /// [`super::SetQuota`].
     pub runners: Option<u64>,
+    /// The CPU quota, in thousandths of a core.
     pub cpu_milli: Option<u64>,
     pub memory_bytes: Option<u64>,
     /// The text of the `quotas` section, if the change comes from the configuration. It is stored in
@@ -39,11 +46,12 @@ impl SetResourceQuotas {
     /// Validates the amounts.
     ///
     /// # Errors
-    /// An amount is out of bounds.
+    /// Fails if an amount is out of bounds, or if `runners` is given for a project.
     pub fn check(&self) -> Result<(), Rejected> {
         if self.project.is_some() && self.runners.is_some() {
-            let hint = "give a number of runners";
-            return Err(Rejected::bad_argument("runners", "a project always has a quota of runners", hint));
+            let message = "this command cannot change a project's limit on runners";
+            let hint = "set that limit with `set_quota`";
+            return Err(Rejected::bad_argument("runners", message, hint));
         }
         self.changes().try_for_each(|(resource, amount)| check_amount(resource, amount))
     }
@@ -56,23 +64,27 @@ impl SetResourceQuotas {
         }
     }
 
-    /// The texts of the events. They are stored and must never change, so they use plain numbers instead of formatted units.
+    /// The texts of the events that record the change. Nodes of different releases must produce identical texts, so the amounts
+    /// are plain numbers without formatted units.
     fn event_texts(&self, before: Quotas) -> Vec<String> {
-        let text = |(resource, amount): (Resource, u64)| {
-            format!("{} {} -> {amount}", resource.name().replace('-', "_"), before.of(resource))
+        let describe_change = |(resource, amount): (Resource, u64)| {
+            format!("{} {} -> {amount}", resource.name().replace('-', "_"), before.limit_for(resource))
         };
-        self.changes().map(text).collect()
+        self.changes().map(describe_change).collect()
     }
 }
 
 impl CommandHandler for SetResourceQuotas {
     const NAME: &'static str = "set_resource_quotas";
+    // `Users` also allows the cluster itself, and thus the leader, to send the command.
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is refused until the cluster has been upgraded to version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    // The command is refused when the backlog of events that wait for export is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -87,21 +99,21 @@ impl CommandHandler for SetResourceQuotas {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         self.check()?;
         if let Some(name) = &self.project {
-            let project = known_project(tx.state(), name)?.clone();
+            let project = require_project(tx.state(), name)?.clone();
             for text in self.event_texts(project.quotas()) {
-                tx.project_event(EventKind::QuotaSet, name, &text);
+                tx.emit_project_event(EventKind::QuotaSet, name, &text);
             }
             let Quotas { cpu_milli, memory_bytes, .. } = self.applied_to(project.quotas());
             tx.put(
                 ProjectRecord { max_cpu_milli: cpu_milli, max_memory_bytes: memory_bytes, ..project }.into(),
             );
-            return Ok(Success::project(name.clone()));
+            return Ok(Success::with_project_name(name.clone()));
         }
         let cluster = tx.state().cluster().cloned();
         let mut cluster: ClusterRecord =
             cluster.ok_or_else(|| Rejected::new(Code::NotInitialized, "there is no cluster yet", ""))?;
         for text in self.event_texts(cluster.quotas) {
-            tx.event(EventKind::QuotaSet, &text);
+            tx.emit_event(EventKind::QuotaSet, &text);
         }
         cluster.quotas = self.applied_to(cluster.quotas);
         if let Some(configured) = &self.configured {

@@ -1,18 +1,21 @@
-//! The replicated command `SetSecret`, behind `stratavore secrets set` and `secrets remove`. A secret is an environment variable for the
-//! runners of its holder, a person or a project.
+//! The replicated command `SetSecret`, which implements `stratavore secrets set` and `stratavore secrets remove`.
+//!
+//! A secret belongs to a *holder*, which is a user or a project. The secret is passed as an environment variable to the holder's
+//! *runners*, the programs that the cluster runs for that user or project.
 
 use crate::audit::Arguments;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::RowKey;
-use crate::secret::{SecretRecord, holder};
+use crate::secret::{SecretRecord, holder_key};
 use crate::tx::Tx;
 
-/// The most bytes of all names and values of one holder together. It is limited because they are sent with each start of a runner.
+/// The maximum total size of the names and values of one holder's secrets. There is a limit because they are all sent to the host
+/// whenever a runner starts.
 const BYTES_MAX: usize = 32 * 1024;
 
 /// Sets or removes a secret of the caller, or of a project.
@@ -30,10 +33,14 @@ impl CommandHandler for SetSecret {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    /// This hash identifies a retry of the request. It leaves out the value, because `cluster export` shows the hash and a short value
-    /// could be guessed from it.
+    /// The cluster compares this hash to recognise a retry of the request. The secret's value is not hashed, because
+    /// `stratavore cluster export` shows the hash, and a short value could be guessed from it.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(&(&self.project, self.has_valid_name().then_some(&self.name), self.value.is_some()))
+        hash_payload::<Self>(&(
+            &self.project,
+            self.has_valid_name().then_some(&self.name),
+            self.value.is_some(),
+        ))
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -41,7 +48,7 @@ impl CommandHandler for SetSecret {
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
-        // Do not record an invalid name: the user may have typed NAME=VALUE, which contains the secret.
+        // Do not record an invalid name: the user might have typed NAME=VALUE, which contains the secret.
         audit.add_quoted("name", self.has_valid_name().then_some(&self.name));
         audit.add("removed", self.value.is_none());
     }
@@ -53,9 +60,9 @@ impl CommandHandler for SetSecret {
         }
         if let Some(project) = &self.project {
             // Refuses an unknown project.
-            known_project(tx.state(), project)?;
+            require_project(tx.state(), project)?;
         }
-        let (holder, name) = (holder(tx.actor, self.project.as_ref()), self.name.clone());
+        let (holder, name) = (holder_key(tx.actor, self.project.as_ref()), self.name.clone());
         let Some(value) = self.value.clone() else {
             if !tx.state().secrets_of(holder.clone()).any(|secret| secret.name == name) {
                 let message = format!("{holder} has no secret {}", truncate_text(&name));
@@ -68,8 +75,10 @@ impl CommandHandler for SetSecret {
             return Err(Rejected::bad_argument("value", "the value is empty or not text", "give it again"));
         }
         tx.put(SecretRecord { holder: holder.clone(), name, secret_value: value, set_at: tx.now() }.into());
-        let all = tx.state().secrets_of(holder.clone());
-        if all.map(|secret| secret.name.len() + secret.secret_value.reveal().len()).sum::<usize>() > BYTES_MAX
+        // The total includes the new secret. Returning an error rolls back the `put` above.
+        let secrets = tx.state().secrets_of(holder.clone());
+        if secrets.map(|secret| secret.name.len() + secret.secret_value.reveal().len()).sum::<usize>()
+            > BYTES_MAX
         {
             let message = format!("the secrets of {holder} would take more than {BYTES_MAX} bytes");
             return Err(Rejected::bad_argument("value", message, "remove some, or keep large ones in files"));

@@ -1,6 +1,9 @@
-//! The replicated command `SettleQuestion`, with which a host reports how a question has ended. A question is a coding agent's request for
-//! a permission, a choice or the approval of a plan. It can be answered both through the cluster and at the terminal of the coding agent's
-//! program. Only that program knows which answer came first and therefore counted (rule S7 in docs/protocol.md).
+//! The replicated command `SettleQuestion`, with which a host reports the outcome of a question. A *question* is a request by a
+//! coding agent, such as Claude Code, for a permission, a choice or the approval of a plan.
+//!
+//! A question can be answered in two ways: through the cluster, which passes the answer on to the host, or directly at the coding
+//! agent's terminal. The coding agent accepts the first answer that reaches it, so only its host can report which answer was
+//! accepted (rule S7 in docs/protocol.md).
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -12,13 +15,15 @@ use crate::inbox::{
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// Closes the question. It changes nothing if the question is unknown or its outcome was already reported.
+/// Records the outcome and closes the question. The command changes nothing if the question is unknown or its outcome was already
+/// reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettleQuestion {
     pub host: HostId,
     /// The question's id.
     pub id: String,
-    /// `taken`: the cluster's answer counted. `terminal`: an answer typed at the terminal counted. Anything else: no answer counted.
+    /// Which answer the coding agent accepted: `taken` for the answer that was sent through the cluster, or `terminal` for an
+    /// answer that was typed at the terminal. Any other value means that no answer was accepted.
     pub outcome: String,
     /// The choice that was made at the terminal, if known.
     pub choice: String,
@@ -36,22 +41,25 @@ impl CommandHandler for SettleQuestion {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        self.settle(tx);
+        self.record_outcome(tx);
         Ok(Success::done(Reply::Done))
     }
 }
 
 impl SettleQuestion {
-    fn settle(&self, tx: &mut Tx<'_>) {
-        let row = tx.state().question(&self.id).filter(|row| row.host == self.host);
-        // `EPOCH_OVER` means that the question was closed only because its session ended or moved, so the outcome is still missing.
-        let pending = row.filter(|row| row.closed.as_ref().is_none_or(|closed| closed.because == EPOCH_OVER));
-        let Some(mut question) = pending.cloned() else { return };
-        let counted = match self.outcome.as_str() {
+    fn record_outcome(&self, tx: &mut Tx<'_>) {
+        let question = tx.state().question(&self.id).filter(|question| question.host == self.host);
+        // The outcome is still missing if the question is open. It is also missing if the reason for closing is `EPOCH_OVER`: the
+        // question was then closed only because the coding agent exited or was moved to another host.
+        let awaiting_outcome = question
+            .filter(|question| question.closed.as_ref().is_none_or(|closed| closed.because == EPOCH_OVER));
+        let Some(mut question) = awaiting_outcome.cloned() else { return };
+        let is_answer_accepted = match self.outcome.as_str() {
+            // The cluster stored the answer in the question when it passed that answer on.
             "taken" => question.answer.is_some(),
             TERMINAL => {
                 if question.is_open() {
-                    tx.question_event(EventKind::QuestionAnswered, &question, "through terminal");
+                    tx.emit_question_event(EventKind::QuestionAnswered, &question, "through terminal");
                 }
                 let choice = question.asked.choices.iter().find(|label| **label == self.choice);
                 question.answer = Some(Answer {
@@ -65,13 +73,13 @@ impl SettleQuestion {
             }
             _ => false,
         };
-        // An empty reason for closing means that the answer counted.
+        // An empty reason for closing means that an answer was accepted.
         match question.closed.as_ref().map(|closed| closed.at) {
-            None => close_question(tx, question, if counted { "" } else { WITHDRAWN }),
-            // The program's end was reported first and closed the question, as happens with a short session. Record that the answer did
-            // count.
-            Some(at) if counted => {
-                question.closed = Some(Closed { because: String::new(), at });
+            None => close_question(tx, question, if is_answer_accepted { "" } else { WITHDRAWN }),
+            // The coding agent's exit was reported before this outcome, and has already closed the question. That happens when
+            // the coding agent runs only briefly. Change the reason, to record that the answer was accepted.
+            Some(closed_at) if is_answer_accepted => {
+                question.closed = Some(Closed { because: String::new(), at: closed_at });
                 tx.put(question.into());
             }
             Some(_) => {}

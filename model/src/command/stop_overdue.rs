@@ -1,11 +1,13 @@
-//! The replicated command `StopOverdue` enforces `launch --max-runtime`. The leader proposes it when a runner's time is over.
+//! The replicated command `StopOverdue` enforces `stratavore launch --max-runtime`. The Raft leader proposes it when a runner (a
+//! command that the cluster runs) has reached its maximum run time.
 
 use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, Senders, Success, VERSION_6};
 use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// Permanently stops the runners whose time is over: no policy restarts them.
+/// Permanently stops the runners that have reached their maximum run time. They are not restarted, whatever their restart policy
+/// is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StopOverdue {}
 
@@ -15,11 +17,13 @@ impl CommandHandler for StopOverdue {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // The limit bounds the work of one Raft entry.
+        // Stop only a limited number of runners, so that one Raft entry is quick to apply. The number is borrowed from the
+        // command that assigns runners to hosts, hence the name `PLACEMENTS_MAX`.
         let overdue =
             tx.state().overdue(tx.now()).take(PLACEMENTS_MAX).filter_map(|id| tx.state().runner(id));
         let force = false;
         for mut runner in overdue.cloned().collect::<Vec<_>>() {
+            // Record why the runner is stopped, so that its exit is reported as caused by the time limit.
             runner.marks.overdue = true;
             ask_to_stop(tx, runner, force, AfterStop::End);
         }

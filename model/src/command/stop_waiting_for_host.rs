@@ -1,84 +1,96 @@
-//! The replicated command `StopWaitingForHost` stops waiting for a host to send its list of runners after a recovery (rule P30 in
-//! docs/protocol.md). A recovery is a restore from a backup or a forced recovery of a lost quorum; both can lose the newest log entries.
-//! Older runners are therefore not placed until every host has said what it runs. The leader proposes this command for a host that stays
-//! silent until all its runners must have stopped.
+//! The replicated command `StopWaitingForHost` ends the cluster's wait for a host's list of runners after a recovery (rule P30
+//! in docs/protocol.md). A runner is a process that the cluster runs on a host.
 //!
-//! When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A
-//! runner's hold is how long it may keep running while its host has no contact with the leader. A host's lease is how long it counts as
-//! present after a renewal. Maintenance extends (widens) both.
+//! A recovery is a restore from a backup, or a forced restart after the quorum was lost. Both can lose the newest Raft log
+//! entries, so a runner that seems to be waiting for a host might already be running on one. To avoid starting it twice, the
+//! cluster starts no runner from before the recovery until every host has listed its runners. If a host stays silent for so
+//! long that all its runners must have stopped, the leader proposes this command.
+//!
+//! Each runner has a policy for when its host loses contact with the leader. A `keep` runner continues to run. A `stop` runner
+//! is killed after a time limit, called its *hold*.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, LeaseBound};
 use crate::id::HostId;
-use crate::lease::waited_enough;
+use crate::lease::has_silence_outlasted;
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::OnDisconnect;
 use crate::tx::Tx;
 
-use super::report::known_host;
+use super::report::require_member_host;
 
-/// Stops waiting for this host's list.
+/// Stops waiting for the host's list of runners.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StopWaitingForHost {
     pub host: HostId,
-    /// How long the leader has had no renewal from this host, measured by its own clock and within its term.
+    /// How long the host has been silent, measured by the leader's clock within the current Raft term.
     pub waited_ms: u64,
 }
 
 impl CommandHandler for StopWaitingForHost {
+    // "Forgo" means that the cluster does without the host's list of runners.
     const NAME: &'static str = "forgo_list";
     const ALLOWED_SENDERS: Senders = Senders::System;
+    // The command is the leader's own decision, so it is valid only in the Raft term in which it was made.
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let host = known_host(tx, self.host)?;
-        // `unlisted` is true from a recovery until the host has sent its list.
+        let host = require_member_host(tx, self.host)?;
+        // After a recovery, `unlisted` is true until the host has sent its list or the wait has ended.
         if !host.unlisted {
             return Ok(Success::done(Reply::Host(self.host)));
         }
+        // Below, `NotCoverable` means that the cluster cannot be sure that the host's runners have stopped.
         if let Some(why) = why_list_is_required(tx, &host) {
-            let message = format!("host {} has to list what it runs first: {why}", host.name);
-            let next = "bring it back, or declare it dead with `stratavore hosts declare-dead`";
-            return Err(Rejected::new(Code::NotCoverable, message, next));
+            let message = format!("host {} must first send its list of runners: {why}", host.name);
+            let advice = "bring the host back, or declare it dead by running `stratavore hosts declare-dead`";
+            return Err(Rejected::new(Code::NotCoverable, message, advice));
         }
         // After the longest hold that any runner can have, every `stop` runner of the host has stopped.
-        let longest = tx.state().cluster().map_or(u64::MAX, |cluster| cluster.lease.hold_max_ms);
-        if !waited_enough(longest, self.waited_ms) {
-            let message = format!("host {}: waited only {} of {longest} ms", host.name, self.waited_ms);
+        let longest_hold_ms = tx.state().cluster().map_or(u64::MAX, |cluster| cluster.lease.hold_max_ms);
+        if !has_silence_outlasted(longest_hold_ms, self.waited_ms) {
+            let message =
+                format!("host {}: waited only {} of {longest_hold_ms} ms", host.name, self.waited_ms);
             return Err(Rejected::new(Code::NotCoverable, message, "the leader keeps waiting"));
         }
-        tx.host_event(EventKind::HostWaitEnded, &host, "");
+        tx.emit_host_event(EventKind::HostWaitEnded, &host, "");
         tx.put_host(HostRecord { unlisted: false, ..host });
         Ok(Success::done(Reply::Host(self.host)))
     }
 }
 
-/// Why waiting cannot replace the host's list, if it cannot: the host may have a runner that never stops by itself (rule P30).
+/// Returns the reason why the host might have a runner that never stops by itself, or `None` if it cannot have one. With such a
+/// runner, no wait is long enough and the list is required (rule P30).
 fn why_list_is_required(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> {
+    // A host's lease is how long it counts as present after its last sign of life. A cluster's only host has an
+    // unbounded lease. With such a lease, holds are not enforced.
     if host.lease.bound != LeaseBound::Bounded {
         return Some("its lease is unbounded");
     }
+    // Cluster maintenance extends the lease and the holds, so a runner could outlast the usual longest hold.
     if host.lease.widened_ms > 0 {
-        return Some("maintenance widened its lease");
+        return Some("its lease was extended for maintenance");
     }
+    // `fence` is the mechanism with which the host kills runners.
     if !host.fence.is_strong() {
-        // This host cannot guarantee to kill its runners, so it runs all of them as `keep`, including any that it got in the lost entries
-        // (rule P11).
-        return Some("it keeps whatever it runs");
+        // The host has no reliable way to kill all processes of a runner, so it treats every runner as `keep` (rule P11). That
+        // includes runners that only the lost log entries assigned to it.
+        return Some("it treats every runner as `keep`");
     }
-    let keeps = |on_disconnect| on_disconnect == OnDisconnect::Keep;
-    if tx.state().runners_on(host.id).any(|runner| keeps(runner.on_disconnect)) {
-        return Some("it had runners that are kept");
+    let is_keep = |on_disconnect| on_disconnect == OnDisconnect::Keep;
+    if tx.state().runners_on(host.id).any(|runner| is_keep(runner.on_disconnect)) {
+        return Some("it had `keep` runners");
     }
-    // In the lost entries, the host may have been given `keep` runners that are pending or ended in this state.
+    // The recovered state can contain `keep` runners that are on no host. A lost log entry might have started one of them on this
+    // host. That is only possible if the runner was queued before the recovery, whose log index is `raised_at_index`.
     let recovery_index = tx.state().cluster().map_or(0, |cluster| cluster.raised_at_index);
-    let may_have_kept = tx.state().runners().any(|runner| {
-        keeps(runner.spec.on_disconnect)
+    let might_have_keep_runner = tx.state().runners().any(|runner| {
+        is_keep(runner.spec.on_disconnect)
             && runner.queued.index <= recovery_index
-            && runner.occupies().is_none()
+            && runner.occupied_host().is_none()
     });
-    may_have_kept.then_some("it may have runners that are kept")
+    might_have_keep_runner.then_some("it might have `keep` runners")
 }
 
 #[cfg(test)]
@@ -89,73 +101,81 @@ mod tests {
     use crate::lab::Lab;
     use crate::{Command, RunnerId};
 
-    /// 1.01 times the default longest hold.
-    const LONGEST_WAITED: u64 = 606_000;
+    /// The shortest wait that the command accepts: the default longest hold, plus 1 % for clock drift.
+    const REQUIRED_WAIT_MS: u64 = 606_000;
 
-    /// A cluster just after a recovery, with two hosts, and a runner with this policy on the first.
-    fn recovered(policy: OnDisconnect) -> (Lab, HostId, HostId, RunnerId) {
+    /// Returns a simulated cluster just after a recovery, its two hosts, and a runner that has this policy and runs on the
+    /// first host.
+    fn recovered_cluster(policy: OnDisconnect) -> (Lab, HostId, HostId, RunnerId) {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let (a, b) = lab.two_hosts(4);
-        let (runner, _) = lab.placed(a, policy, true);
-        raise(&mut lab);
+        let (slots_per_host, is_running) = (4, true);
+        let (a, b) = lab.two_hosts(slots_per_host);
+        let (runner, _) = lab.place_runner(a, policy, is_running);
+        record_recovery(&mut lab);
         (lab, a, b, runner)
     }
 
-    /// Records a recovery, which raises the cluster's incarnation number.
-    fn raise(lab: &mut Lab) {
+    /// Records a recovery. The cluster numbers its recoveries with a counter, the incarnation.
+    fn record_recovery(lab: &mut Lab) {
         let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "quorum lost".into() };
-        lab.system(Command::RaiseIncarnation(raise)).unwrap();
+        lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
     }
 
     fn stop_waiting(lab: &mut Lab, host: HostId, waited_ms: u64) -> Result<Reply, Rejected> {
-        lab.system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms }))
+        lab.apply_as_system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms }))
     }
 
     #[test]
-    fn p30_after_the_longest_hold_a_host_without_kept_runners_is_waited_for_no_longer() {
-        let (mut lab, a, b, _) = recovered(Stop);
-        assert_eq!(stop_waiting(&mut lab, a, LONGEST_WAITED - 1).unwrap_err().code, Code::NotCoverable);
-        stop_waiting(&mut lab, a, LONGEST_WAITED).unwrap();
+    fn p30_the_wait_for_a_host_without_keep_runners_ends_after_the_longest_hold() {
+        let (mut lab, a, b, _) = recovered_cluster(Stop);
+        assert_eq!(stop_waiting(&mut lab, a, REQUIRED_WAIT_MS - 1).unwrap_err().code, Code::NotCoverable);
+        stop_waiting(&mut lab, a, REQUIRED_WAIT_MS).unwrap();
+        // Repeating the command succeeds and changes nothing.
         stop_waiting(&mut lab, a, 0).unwrap();
         assert_eq!(lab.events_of(EventKind::HostWaitEnded), 1);
-        assert_eq!(lab.state.unlisted_hosts().collect::<Vec<_>>(), [b]);
-        stop_waiting(&mut lab, b, LONGEST_WAITED).unwrap();
+        assert_eq!(lab.state.hosts_without_runner_list().collect::<Vec<_>>(), [b]);
+        stop_waiting(&mut lab, b, REQUIRED_WAIT_MS).unwrap();
     }
 
     #[test]
-    fn p30_a_host_that_keeps_whatever_it_runs_has_to_list() {
+    fn p30_a_host_that_cannot_reliably_kill_runners_must_send_its_list() {
         let mut lab = Lab::new();
         let (a, b) = lab.two_hosts(4);
         let mut connect = lab.connect_command(a, "boot-a", 2, None, vec![]);
-        connect.facts.fence = crate::Fence::Weak;
+        connect.facts.fence = crate::KillMechanism::Weak;
         lab.as_host(a, Command::HostConnect(connect)).unwrap();
-        raise(&mut lab);
+        record_recovery(&mut lab);
         assert_eq!(stop_waiting(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
-        stop_waiting(&mut lab, b, LONGEST_WAITED).unwrap();
+        stop_waiting(&mut lab, b, REQUIRED_WAIT_MS).unwrap();
     }
 
     #[test]
-    fn p30_a_host_with_keep_runners_must_list_or_be_declared_dead() {
-        let (mut lab, a, b, _) = recovered(Keep);
+    fn p30_a_host_with_keep_runners_must_send_its_list_or_be_declared_dead() {
+        let (mut lab, a, b, _) = recovered_cluster(Keep);
         assert_eq!(stop_waiting(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
-        lab.user(Command::DeclareHostDead(crate::command::DeclareHostDead { host: "a".into(), seen: None }))
-            .unwrap();
-        assert_eq!(lab.state.unlisted_hosts().collect::<Vec<_>>(), [b]);
-        // In the lost entries, the runner that ended on the first host may have been restarted on the other.
+        lab.apply_as_admin(Command::DeclareHostDead(crate::command::DeclareHostDead {
+            host: "a".into(),
+            seen: None,
+        }))
+        .unwrap();
+        assert_eq!(lab.state.hosts_without_runner_list().collect::<Vec<_>>(), [b]);
+        // With host `a` declared dead, its `keep` runner is on no host in the recovered state. But before the recovery, a log
+        // entry that is now lost might have started that runner on host `b`. So `b` must send its list.
         assert_eq!(stop_waiting(&mut lab, b, u64::MAX).unwrap_err().code, Code::NotCoverable);
     }
 
     #[test]
-    fn p30_an_unbounded_or_a_widened_lease_outlives_any_wait() {
+    fn p30_no_wait_is_long_enough_if_the_lease_is_unbounded_or_extended() {
         let mut lab = Lab::new();
-        let host = lab.host("a", 4);
-        raise(&mut lab);
+        // A cluster's only host has an unbounded lease.
+        let host = lab.add_connected_host("a", 4);
+        record_recovery(&mut lab);
         assert_eq!(stop_waiting(&mut lab, host, u64::MAX).unwrap_err().code, Code::NotCoverable);
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
-        lab.maintenance(1000).unwrap();
-        raise(&mut lab);
+        lab.set_maintenance(1000).unwrap();
+        record_recovery(&mut lab);
         assert_eq!(stop_waiting(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
     }
 }

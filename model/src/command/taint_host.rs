@@ -1,21 +1,23 @@
-//! The replicated command `TaintHost`, behind `stratavore hosts taint`. A taint is a tag on a host that keeps away runners whose launch
-//! does not tolerate it.
+//! The replicated command `TaintHost`, which implements `stratavore hosts taint`. A taint is a tag that reserves a host: a runner
+//! (a command that the cluster runs) is placed on that host only if it was launched with the option to tolerate the tag.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::constraints::check_names;
 use crate::event::EventKind;
 use crate::query::resolve_host;
 use crate::tx::Tx;
 
-/// Reserves a host for runners that tolerate its taints; runners already there stay.
+/// Adds taints to a host and removes taints from it. Runners that are already on the host stay there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TaintHost {
     /// The host's name or id.
     pub host: String,
-    /// The taints to add. A taint that is also in `remove` is kept.
+    /// The taints to add. If a taint is in both `add` and `remove`, the host has it afterwards.
     pub add: Vec<String>,
     /// The taints to remove.
     pub remove: Vec<String>,
@@ -24,11 +26,13 @@ pub struct TaintHost {
 impl CommandHandler for TaintHost {
     const NAME: &'static str = "taint_host";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // The command is available only once an operator has raised the cluster's version (its set of enabled features) to 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    // The command is refused while the backlog of events that await export is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -40,17 +44,17 @@ impl CommandHandler for TaintHost {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_names("add", self.add.iter())?;
         let mut host = resolve_host(tx.state(), &self.host)?.clone();
-        let (id, before) = (host.id, host.taints.clone());
+        let (id, old_taints) = (host.id, host.taints.clone());
         host.taints.retain(|taint| !self.remove.contains(taint));
         host.taints.extend_from_slice(&self.add);
         host.taints.sort_unstable();
         host.taints.dedup();
         // Check the merged list too, because the number of taints is limited.
         check_names("add", host.taints.iter())?;
-        if host.taints != before {
-            tx.host_event(EventKind::HostTainted, &host, &host.taints.join(","));
+        if host.taints != old_taints {
+            tx.emit_host_event(EventKind::HostTainted, &host, &host.taints.join(","));
             tx.put_host(host);
         }
-        Ok(Success::host(id))
+        Ok(Success::with_host_id(id))
     }
 }

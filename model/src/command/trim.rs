@@ -1,16 +1,23 @@
-//! The replicated command `Trim` deletes old data, so that the state stays bounded (rules P25, P26 in docs/protocol.md): ended runners,
-//! tokens, removed hosts, events and dedup rows.
+//! The replicated command `Trim` deletes old data, so that the replicated state does not grow without limit (rules P25, P26 in
+//! docs/protocol.md). It deletes:
 //!
-//! The cluster remembers each recent request id with its reply in a dedup row, so that a retried request takes effect only once. Request
-//! ids from before the dedup floor are refused, because their rows may be gone. The event log is counted and trimmed in segments, which are
-//! runs of consecutive events. `age` is the point in time that counts as "now" here. It follows cluster time at a limited speed, so that a
-//! wrong clock cannot make everything old at once.
+//! - *Settled runners*. A runner is one command that the cluster runs on a host. It is settled once it has ended and its
+//!   processes are proven to be gone.
+//! - Join tokens that are used, revoked or expired.
+//! - Removed hosts.
+//! - Events. They are deleted in *segments*, which are runs of consecutive events.
+//! - *Dedup rows*. Each holds a recent request id and its reply, so that a retried request takes effect only once. A request id
+//!   contains its creation time. Ids that are older than the *dedup floor* are refused, because their rows might have been
+//!   deleted.
+//!
+//! Ages are measured on the *trim clock* (`ClockRecord::age`). It follows the timestamps of the Raft log entries, but at a
+//! limited speed, so that a leader with a wrong clock cannot make everything old at once.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::ClockRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
-use crate::dedup::{WINDOW_MS, WINDOW_ROWS, v7_time};
+use crate::dedup::{DEDUP_KEPT_MS, DEDUP_ROWS_MAX, uuid_creation_time};
 use crate::host::{HostRecord, HostState};
 use crate::reply::Reply;
 use crate::row::RowKey;
@@ -27,49 +34,55 @@ pub struct EventRetention {
     pub bytes: u64,
 }
 
-/// Proposed by the leader every minute or so, and at once when [`Trim::is_due`].
+/// The leader proposes this command once an hour, after every 20,000 log entries, and whenever [`Trim::is_due`] returns true.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trim {
-    /// The monotonic time since this leader's last trim, or 0 for its first. The clock `age` advances by at most 24 times as much
-    /// (rule P4).
+    /// The monotonic time since this leader's last trim, or 0 for its first. The trim clock advances by at most 24 times this
+    /// amount (rule P4).
     pub elapsed_ms: u64,
     pub events: EventRetention,
 }
 
-/// Maximum rows of each kind that one trim removes: the entry's write stays small, and the next trim continues.
-const REMOVED_MAX: usize = 10_000;
+/// The most rows of each kind that one trim removes. This keeps the database write small; later trims remove the rest.
+const ROWS_PER_TRIM_MAX: usize = 10_000;
 
 /// Number of rows over a limit that justifies an extra trim.
-const SURPLUS_MIN: usize = 1000;
+const SURPLUS_FOR_EXTRA_TRIM: usize = 1000;
 
-/// How long ended runners are kept.
-const ENDED_MS: u64 = 7 * DAY_MS;
+/// How long a settled runner is kept, counted from the time at which it ended.
+const SETTLED_RUNNER_KEPT_MS: u64 = 7 * DAY_MS;
 
-/// The most ended runners that are kept, however young they are.
-pub const ENDED_KEPT: usize = 10_000;
+/// The most settled runners that are kept, however young they are.
+pub const SETTLED_RUNNERS_MAX: usize = 10_000;
 
 /// Used, revoked and expired tokens stay listed this long.
 const TOKEN_KEPT_MS: u64 = DAY_MS;
 
-/// Removed hosts stay listed this long; their public keys are kept permanently, so that they stay refused.
-const HOST_MS: u64 = 7 * DAY_MS;
+/// Removed hosts stay listed this long. Their public keys are kept permanently, so that these hosts can never connect again.
+const REMOVED_HOST_KEPT_MS: u64 = 7 * DAY_MS;
 
-/// How many times faster than real time the clock `age` may advance (rule P4).
-const AGE_PER_ELAPSED: u64 = 24;
+/// How many times faster than real time the trim clock is allowed to advance (rule P4).
+const TRIM_CLOCK_SPEED_MAX: u64 = 24;
 
 impl Trim {
-    /// Whether the leader should trim again at once, because the last trim left rows over the limits or many have been added since. This
-    /// keeps the limits under any load.
+    /// Whether the leader should trim immediately, because some dedup rows or settled runners are too old, or because there are
+    /// far too many of them. These extra trims enforce the limits even under heavy load.
     #[must_use]
     pub fn is_due(state: &State) -> bool {
-        let age = state.clock().age;
-        let has_old_dedup_row =
-            state.oldest_dedup().is_some_and(|row| row.sort_time() < age.minus(WINDOW_MS));
-        let oldest_ended = state.ended().next().filter(|(ended, _)| is_exported(state, *ended));
-        let has_surplus_runners = oldest_ended.is_some_and(|(ended, _)| {
-            ended < age.minus(ENDED_MS) || state.ended().len() >= ENDED_KEPT + SURPLUS_MIN
+        let trim_clock = state.clock().age;
+        // `time_for_trimming` is the time from which a row's age is counted.
+        let has_old_dedup_row = state
+            .oldest_dedup_row()
+            .is_some_and(|row| row.time_for_trimming() < trim_clock.minus(DEDUP_KEPT_MS));
+        let oldest_settled =
+            state.settled_runners().next().filter(|(ended_at, _)| is_exported(state, *ended_at));
+        let has_surplus_runners = oldest_settled.is_some_and(|(ended_at, _)| {
+            ended_at < trim_clock.minus(SETTLED_RUNNER_KEPT_MS)
+                || state.settled_runners().len() >= SETTLED_RUNNERS_MAX + SURPLUS_FOR_EXTRA_TRIM
         });
-        has_old_dedup_row || state.dedup_rows() >= WINDOW_ROWS + SURPLUS_MIN || has_surplus_runners
+        has_old_dedup_row
+            || state.dedup_row_count() >= DEDUP_ROWS_MAX + SURPLUS_FOR_EXTRA_TRIM
+            || has_surplus_runners
     }
 }
 
@@ -79,48 +92,55 @@ impl CommandHandler for Trim {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let clock = tx.state().clock();
-        let step = self.elapsed_ms.saturating_mul(AGE_PER_ELAPSED);
-        let age = clock.now.min(clock.age.plus(step)).max(clock.age);
-        tx.put_clock(ClockRecord { age, ..clock });
-        trim_dedup(tx, age, WINDOW_ROWS);
-        trim_runners(tx, age);
-        trim_tokens(tx, age);
-        trim_hosts(tx, age);
-        self.trim_events(tx, age);
+        let advance_max = self.elapsed_ms.saturating_mul(TRIM_CLOCK_SPEED_MAX);
+        let trim_clock = clock.now.min(clock.age.plus(advance_max)).max(clock.age);
+        tx.put_clock(ClockRecord { age: trim_clock, ..clock });
+        trim_dedup(tx, trim_clock, DEDUP_ROWS_MAX);
+        trim_runners(tx, trim_clock);
+        trim_tokens(tx, trim_clock);
+        trim_hosts(tx, trim_clock);
+        self.trim_events(tx, trim_clock);
         Ok(Success::done(Reply::Done))
     }
 }
 
 impl Trim {
-    fn trim_events(&self, tx: &mut Tx<'_>, age: Millis) {
-        let over = |bound: u64, value: u64| bound != 0 && value > bound;
-        for _ in 0..REMOVED_MAX {
+    fn trim_events(&self, tx: &mut Tx<'_>, trim_clock: Millis) {
+        let exceeds = |value: u64, limit: u64| limit != 0 && value > limit;
+        for _ in 0..ROWS_PER_TRIM_MAX {
             let totals = tx.state().event_totals();
-            let Some(oldest) = tx.state().next_segment_to_trim() else { return };
-            let old = self.events.age_ms != 0 && oldest.newest < age.minus(self.events.age_ms);
-            if !(old || over(self.events.count, totals.count) || over(self.events.bytes, totals.bytes)) {
+            let Some(segment) = tx.state().next_segment_to_trim() else { return };
+            let last_event_at = segment.newest;
+            let is_old = self.events.age_ms != 0 && last_event_at < trim_clock.minus(self.events.age_ms);
+            if !(is_old
+                || exceeds(totals.count, self.events.count)
+                || exceeds(totals.bytes, self.events.bytes))
+            {
                 return;
             }
-            if crate::channel::is_undelivered(tx.state(), &oldest, age) {
+            // People are notified of events through *channels*. Keep the segment for a while if a channel has yet to receive it.
+            if crate::channel::must_keep_for_delivery(tx.state(), &segment, trim_clock) {
                 return;
             }
-            tx.trim_segment(oldest);
+            tx.trim_segment(segment);
         }
     }
 }
 
-/// Removes dedup rows that are older than `WINDOW_MS` (a day) or beyond `rows_kept`, and raises the floor (rule P25). Nothing else
-/// raises it.
-fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
-    let window_start = age.minus(WINDOW_MS);
+/// Removes the dedup rows that are older than a day, and then the oldest rows while there are more than `rows_kept`. This is the
+/// only function that raises the dedup floor (rule P25).
+fn trim_dedup(tx: &mut Tx<'_>, trim_clock: Millis, rows_kept: usize) {
+    let window_start = trim_clock.minus(DEDUP_KEPT_MS);
     let mut floor = tx.state().clock().dedup_floor.max(window_start);
-    for _ in 0..REMOVED_MAX {
-        let Some(row) = tx.state().oldest_dedup() else { break };
-        if row.sort_time() >= window_start && tx.state().dedup_rows() <= rows_kept {
+    for _ in 0..ROWS_PER_TRIM_MAX {
+        let Some(row) = tx.state().oldest_dedup_row() else { break };
+        let age_counted_from = row.time_for_trimming();
+        if age_counted_from >= window_start && tx.state().dedup_row_count() <= rows_kept {
             break;
         }
-        // Once this row is gone, a retry of it would look like a new request, so the floor must be above its id.
-        floor = floor.max(v7_time(&row.request_id).map_or(Millis(0), |id_time| id_time.plus(1)));
+        // Once this row is gone, a retry would look like a new request. To refuse the retry, raise the floor above the time in
+        // its id.
+        floor = floor.max(uuid_creation_time(&row.request_id).map_or(Millis(0), |id_time| id_time.plus(1)));
         let key = RowKey::Dedup(row.request_id, row.actor.clone());
         tx.remove(key);
     }
@@ -128,44 +148,49 @@ fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
     tx.put_clock(ClockRecord { dedup_floor: floor, ..clock });
 }
 
-fn trim_runners(tx: &mut Tx<'_>, age: Millis) {
-    let surplus = tx.state().ended().len().saturating_sub(ENDED_KEPT);
-    // `ended()` yields the end time and the id of each ended runner, oldest first.
-    let oldest = tx.state().ended().take(REMOVED_MAX).enumerate();
-    let oldest = oldest.take_while(|(_, (ended, _))| is_exported(tx.state(), *ended));
-    let gone = oldest.take_while(|(rank, (ended, _))| *rank < surplus || *ended < age.minus(ENDED_MS));
-    let gone: Vec<_> = gone.map(|(_, (_, id))| id).collect();
-    for id in gone {
+fn trim_runners(tx: &mut Tx<'_>, trim_clock: Millis) {
+    let surplus = tx.state().settled_runners().len().saturating_sub(SETTLED_RUNNERS_MAX);
+    // The iterator yields the end time and the id of each settled runner, oldest first.
+    let oldest = tx.state().settled_runners().take(ROWS_PER_TRIM_MAX).enumerate();
+    let oldest = oldest.take_while(|(_, (ended_at, _))| is_exported(tx.state(), *ended_at));
+    let to_remove = oldest.take_while(|(rank, (ended_at, _))| {
+        *rank < surplus || *ended_at < trim_clock.minus(SETTLED_RUNNER_KEPT_MS)
+    });
+    let to_remove: Vec<_> = to_remove.map(|(_, (_, id))| id).collect();
+    for id in to_remove {
         tx.remove(RowKey::Runner(id));
     }
 }
 
-/// Whether a runner that ended at this time has been exported to Postgres, or there is no Postgres. The export reads the runner's row, so
-/// the row must stay until then (rule P26).
-fn is_exported(state: &State, ended: Millis) -> bool {
-    // `history.at` is the time up to which the export is complete. `relay` is set when events go straight to RabbitMQ: there is no
-    // Postgres then, and so no export to wait for.
-    let exported = state.history().filter(|history| history.relay.is_none());
-    exported.is_none_or(|history| ended < history.at)
+/// Whether a runner that ended at `ended_at` has been exported to the optional Postgres database. It is always true in a cluster
+/// without Postgres. The export reads the runner's row, so the row must stay until it is exported (rule P26).
+fn is_exported(state: &State, ended_at: Millis) -> bool {
+    // `progress.at` is the time up to which the export is complete. A cluster without Postgres can export its events to RabbitMQ
+    // instead, and only then is `progress.relay` set. Runners are not kept for that export.
+    let postgres_progress = state.export_progress().filter(|progress| progress.relay.is_none());
+    postgres_progress.is_none_or(|progress| ended_at < progress.at)
 }
 
-fn trim_tokens(tx: &mut Tx<'_>, age: Millis) {
+fn trim_tokens(tx: &mut Tx<'_>, trim_clock: Millis) {
     let is_old = |token: &&TokenRecord| {
         let since = match token.state {
             TokenState::Unused => token.expires_at,
             TokenState::Used { at, .. } | TokenState::Revoked { at } => at,
         };
-        since < age.minus(TOKEN_KEPT_MS)
+        since < trim_clock.minus(TOKEN_KEPT_MS)
     };
-    let gone: Vec<_> = tx.state().tokens().filter(is_old).map(|token| token.id).collect();
-    for id in gone {
+    let to_remove: Vec<_> = tx.state().tokens().filter(is_old).map(|token| token.id).collect();
+    for id in to_remove {
         tx.remove(RowKey::Token(id));
     }
 }
 
-/// A removed host's row is deleted when no runner refers to it any more.
-fn trim_hosts(tx: &mut Tx<'_>, age: Millis) {
-    let is_old = |host: &&HostRecord| host.state == HostState::Removed && host.since < age.minus(HOST_MS);
+/// Deletes the hosts that were removed long ago, unless a runner still refers to them as its actual host or its required
+/// (`pinned`) host.
+fn trim_hosts(tx: &mut Tx<'_>, trim_clock: Millis) {
+    let is_old = |host: &&HostRecord| {
+        host.state == HostState::Removed && host.since < trim_clock.minus(REMOVED_HOST_KEPT_MS)
+    };
     let old: BTreeSet<_> = tx.state().hosts().filter(is_old).map(|host| host.id).collect();
     if old.is_empty() {
         return;
@@ -180,29 +205,31 @@ fn trim_hosts(tx: &mut Tx<'_>, age: Millis) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apply::Stamped;
+    use crate::apply::TimestampedEntry;
     use crate::command::{LAUNCH_COUNT_MAX, NoteHistory, SetQuota};
     use crate::lab::Lab;
     use crate::tx::Counters;
     use crate::{Actor, Code, Command, Entry, EventId, LogPosition, Role, RunnerState};
 
-    const HOUR: u64 = DAY_MS / 24;
+    const HOUR_MS: u64 = DAY_MS / 24;
 
     fn trim(lab: &mut Lab, elapsed_ms: u64) {
         let events = EventRetention { age_ms: 0, count: 0, bytes: 0 };
-        lab.system(Command::Trim(Trim { elapsed_ms, events })).unwrap();
+        lab.apply_as_system(Command::Trim(Trim { elapsed_ms, events })).unwrap();
     }
 
     #[test]
-    fn p26_ended_runners_leave_after_a_week_and_live_ones_never() {
+    fn p26_only_runners_that_ended_a_week_ago_are_deleted() {
+        // `Lab` is a state machine for tests. The project gets a quota of 5 runners, and 2 are launched.
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         let runners = lab.launch("web", 2);
-        lab.kill(&runners[..1], false).unwrap();
-        lab.pass(ENDED_MS);
-        trim(&mut lab, ENDED_MS);
+        let force = false;
+        lab.kill(&runners[..1], force).unwrap();
+        lab.advance_clock(SETTLED_RUNNER_KEPT_MS);
+        trim(&mut lab, SETTLED_RUNNER_KEPT_MS);
         assert!(lab.state.runner(runners[0]).is_some());
-        lab.pass(1000);
+        lab.advance_clock(1000);
         trim(&mut lab, 1000);
         assert!(lab.state.runner(runners[0]).is_none());
         assert_eq!(lab.state.runner(runners[1]).unwrap().state, RunnerState::Pending);
@@ -213,20 +240,21 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         let runners = lab.launch("web", 1);
-        lab.pass(1000);
-        let note = |at| {
+        lab.advance_clock(1000);
+        // `NoteHistory` is the command that records how far the export to Postgres has got.
+        let exported_until = |at| {
             let upto = EventId::default();
             Command::NoteHistory(NoteHistory { upto, at, bytes_max: u64::MAX, relay: None })
         };
         let before = lab.now;
-        lab.system(note(before)).unwrap();
+        lab.apply_as_system(exported_until(before)).unwrap();
         lab.kill(&runners, false).unwrap();
-        lab.pass(ENDED_MS + 1000);
-        trim(&mut lab, ENDED_MS);
+        lab.advance_clock(SETTLED_RUNNER_KEPT_MS + 1000);
+        trim(&mut lab, SETTLED_RUNNER_KEPT_MS);
         assert!(lab.state.runner(runners[0]).is_some());
         let after = lab.now;
-        lab.system(note(after)).unwrap();
-        trim(&mut lab, ENDED_MS);
+        lab.apply_as_system(exported_until(after)).unwrap();
+        trim(&mut lab, SETTLED_RUNNER_KEPT_MS);
         assert!(lab.state.runner(runners[0]).is_none());
     }
 
@@ -236,9 +264,9 @@ mod tests {
         lab.create_project("web", 5).unwrap();
         let runners = lab.launch("web", 1);
         lab.kill(&runners, false).unwrap();
-        lab.pass(365 * DAY_MS);
-        // Only an hour has really passed, so at most one day of data may be deleted, not a year.
-        trim(&mut lab, HOUR);
+        lab.advance_clock(365 * DAY_MS);
+        // Only an hour has really passed, so at most one day of data is allowed to expire, not a year.
+        trim(&mut lab, HOUR_MS);
         assert!(lab.state.runner(runners[0]).is_some());
     }
 
@@ -246,15 +274,15 @@ mod tests {
     fn p25_a_request_id_is_forgotten_after_a_day_and_then_refused() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
-        let id = lab.v7(0);
+        let id = lab.request_id_with_age(0);
         lab.launch_with_request("web", id).unwrap();
-        assert_eq!(lab.state.dedup_rows(), 1);
-        lab.pass(WINDOW_MS + HOUR);
-        trim(&mut lab, WINDOW_MS + HOUR);
-        assert_eq!(lab.state.dedup_rows(), 0);
+        assert_eq!(lab.state.dedup_row_count(), 1);
+        lab.advance_clock(DEDUP_KEPT_MS + HOUR_MS);
+        trim(&mut lab, DEDUP_KEPT_MS + HOUR_MS);
+        assert_eq!(lab.state.dedup_row_count(), 0);
         let refused = lab.launch_with_request("web", id).unwrap_err();
         assert_eq!(refused.code, Code::RequestIdExpired);
-        let id = lab.v7(0);
+        let id = lab.request_id_with_age(0);
         lab.launch_with_request("web", id).unwrap();
     }
 
@@ -262,7 +290,7 @@ mod tests {
     fn p25_only_the_oldest_surplus_request_ids_are_forgotten() {
         let mut lab = Lab::new();
         lab.create_project("web", 50).unwrap();
-        let ids: Vec<_> = (0..6).map(|_| minute_later(&mut lab)).collect();
+        let ids: Vec<_> = (0..6).map(|_| launch_a_minute_later(&mut lab)).collect();
         let entry = Entry {
             actor: Actor::System,
             request_id: None,
@@ -273,16 +301,18 @@ mod tests {
                 events: EventRetention { age_ms: 0, count: 0, bytes: 0 },
             }),
         };
-        let at = LogPosition { index: lab.index + 1, term: lab.term };
-        let entry = Stamped { entry: &entry, time: lab.now };
-        let mut tx = Tx::begin(&mut lab.state, at, entry, Counters::default());
-        let age = tx.now();
-        trim_dedup(&mut tx, age, 4);
+        let position = LogPosition { index: lab.index + 1, term: lab.term };
+        let entry = TimestampedEntry { entry: &entry, time: lab.now };
+        let mut tx = Tx::begin(&mut lab.state, position, entry, Counters::default());
+        let trim_clock = tx.now();
+        let rows_kept = 4;
+        trim_dedup(&mut tx, trim_clock, rows_kept);
         tx.commit(&mut lab.changes, &mut Counters::default());
         lab.index += 1;
-        for (at, id) in ids.into_iter().enumerate() {
+        // Retry every request. The two oldest are refused, and the others get their stored replies without launching again.
+        for (index, id) in ids.into_iter().enumerate() {
             let outcome = lab.launch_with_request("web", id).map_err(|rejected| rejected.code);
-            assert_eq!(outcome.is_ok(), at >= 2, "request {at}: {outcome:?}");
+            assert_eq!(outcome.is_ok(), index >= 2, "request {index}: {outcome:?}");
         }
         assert_eq!(lab.state.runners().len(), 6);
     }
@@ -291,34 +321,35 @@ mod tests {
     fn p25_p26_repeated_trims_remove_everything_over_the_limits() {
         let mut lab = Lab::new();
         // Checking the whole state after every entry would be too slow here.
-        lab.checked = false;
+        lab.checks_invariants = false;
         lab.create_project("web", 100_000).unwrap();
-        for _ in 0..(2 * REMOVED_MAX + SURPLUS_MIN) / LAUNCH_COUNT_MAX {
+        for _ in 0..(2 * ROWS_PER_TRIM_MAX + SURPLUS_FOR_EXTRA_TRIM) / LAUNCH_COUNT_MAX {
             let runners = lab.launch("web", LAUNCH_COUNT_MAX);
             lab.kill(&runners, true).unwrap();
         }
         // Thousands of request ids, each with its own row.
-        for _ in 0..REMOVED_MAX + SURPLUS_MIN {
-            let (id, quota) = (lab.v7(0), SetQuota { project: "web".parse().unwrap(), max_runners: 9 });
+        for _ in 0..ROWS_PER_TRIM_MAX + SURPLUS_FOR_EXTRA_TRIM {
+            let (id, quota) =
+                (lab.request_id_with_age(0), SetQuota { project: "web".parse().unwrap(), max_runners: 9 });
             lab.apply(crate::lab::admin(), Some(id), Command::SetQuota(quota));
         }
-        lab.pass(WINDOW_MS + HOUR);
-        trim(&mut lab, WINDOW_MS + HOUR);
-        assert!(Trim::is_due(&lab.state), "one trim removes {REMOVED_MAX} rows of a kind at most");
+        lab.advance_clock(DEDUP_KEPT_MS + HOUR_MS);
+        trim(&mut lab, DEDUP_KEPT_MS + HOUR_MS);
+        assert!(Trim::is_due(&lab.state), "one trim removes {ROWS_PER_TRIM_MAX} rows of a kind at most");
         let mut trims = 1;
         while Trim::is_due(&lab.state) {
             trim(&mut lab, 0);
             trims += 1;
         }
-        assert_eq!((trims, lab.state.dedup_rows()), (2, 0));
-        assert_eq!(lab.state.ended().len(), ENDED_KEPT);
+        assert_eq!((trims, lab.state.dedup_row_count()), (2, 0));
+        assert_eq!(lab.state.settled_runners().len(), SETTLED_RUNNERS_MAX);
         assert_eq!(lab.state.digest(), lab.state.recomputed_digest());
     }
 
     /// Launches a runner a minute later, and returns the request id.
-    fn minute_later(lab: &mut Lab) -> uuid::Uuid {
-        lab.pass(60_000);
-        let id = lab.v7(0);
+    fn launch_a_minute_later(lab: &mut Lab) -> uuid::Uuid {
+        lab.advance_clock(60_000);
+        let id = lab.request_id_with_age(0);
         lab.launch_with_request("web", id).unwrap();
         id
     }
@@ -332,10 +363,10 @@ mod tests {
         }
         let before = lab.state.event_totals().count;
         let events = EventRetention { age_ms: 0, count: 500, bytes: 0 };
-        lab.system(Command::Trim(Trim { elapsed_ms: 0, events })).unwrap();
+        lab.apply_as_system(Command::Trim(Trim { elapsed_ms: 0, events })).unwrap();
         let after = lab.state.event_totals().count;
-        assert_eq!(before - after, 1024);
-        let first_kept = lab.changes.trim_events_before().unwrap();
+        assert_eq!(before - after, 1024, "exactly one segment is deleted");
+        let first_kept = lab.changes.first_kept_event().unwrap();
         let kept = lab.changes.events().iter().filter(|event| event.id >= first_kept).count() as u64;
         assert_eq!(kept, after);
     }
@@ -343,12 +374,13 @@ mod tests {
     #[test]
     fn old_tokens_and_removed_hosts_are_trimmed() {
         let mut lab = Lab::new();
-        lab.host("a", 4);
-        lab.token(Role::User);
+        lab.add_connected_host("a", 4);
+        lab.create_token(Role::User);
         lab.remove_host("a").unwrap();
+        // The other token is the one with which the host joined.
         assert_eq!((lab.state.tokens().len(), lab.state.hosts().len()), (2, 1));
-        lab.pass(HOST_MS + HOUR);
-        trim(&mut lab, HOST_MS + HOUR);
+        lab.advance_clock(REMOVED_HOST_KEPT_MS + HOUR_MS);
+        trim(&mut lab, REMOVED_HOST_KEPT_MS + HOUR_MS);
         assert_eq!((lab.state.tokens().len(), lab.state.hosts().len()), (0, 0));
         assert_eq!(lab.state.keys().filter(|key| key.removed).count(), 1, "the key stays revoked");
     }

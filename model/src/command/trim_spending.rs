@@ -1,40 +1,50 @@
-//! The replicated command `TrimSpending` keeps the spending table bounded (rule P26 in docs/protocol.md). It merges old lines of the bill,
-//! and removes old meters, old rate limits and the budgets of sessions that are gone. A meter is the row with the usage and grants of one
-//! epoch (one start) of a session. A grant is a part of a budget that a host may spend without asking again. A line of the bill
-//! is a `Charge`.
+//! The replicated command `TrimSpending` limits the size of the table that records what coding agents spend on language models
+//! (rule P26 in docs/protocol.md). A *session* is one conversation of a coding agent. The command treats the rows as follows:
+//!
+//! - A `Charge` is one line of the bill, for one day. The oldest lines are merged.
+//! - A `Budget` limits spending. A session's budget is removed once that session no longer exists.
+//! - A `Limit` holds the rate limits that a model provider last reported. It is removed when it is old.
+//! - A `Meter` holds what a session used during one run of its coding agent, and the parts of budgets that are set aside for
+//!   that run. It is removed when it is old and the coding agent has ended.
+//! - `Prices` holds the prices of models. It is never removed.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::reply::Reply;
 use crate::row::RowKey;
-use crate::spending::{Charge, Item, REPLAY_MS, Spending, charges};
+use crate::spending::{Charge, Item, METER_RETENTION_MS, Spending, charges};
 use crate::state::State;
 use crate::time::DAY_MS;
 use crate::tx::Tx;
 
-/// The most rows that one command removes.
+/// The maximum number of rows that one command removes.
 const ROWS_MAX: usize = 4096;
 
-/// The leader proposes this command.
+/// Removes or merges old rows of the spending table. The Raft leader proposes this command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TrimSpending {
-    /// How many daily lines of the bill to keep. Older ones are merged into sums for each project.
+    /// How many daily lines of the bill to keep. Older lines are merged into per-project totals.
     pub charges_kept: u32,
 }
 
 impl TrimSpending {
-    /// Whether it would remove anything.
+    /// Whether applying this command would remove any row.
     #[must_use]
     pub fn is_due(self, state: &State) -> bool {
-        self.removable(state).next().is_some()
+        self.removable_rows(state).next().is_some()
     }
 
-    fn removable(self, state: &State) -> impl Iterator<Item = &Spending> {
-        // `age` is the clock by which old data is deleted, and `REPLAY_MS` is the least time for which a meter must be kept. That is longer
-        // than any budget period once two days are added, so no grant of such an old meter is still valid.
-        let cutoff = state.clock().age.minus(REPLAY_MS + 2 * DAY_MS);
+    fn removable_rows(self, state: &State) -> impl Iterator<Item = &Spending> {
+        // The cluster has a separate clock that decides when data is old enough to delete (rule P4). Despite its name, `age` is
+        // a point in time: the current time on that clock.
+        let now = state.clock().age;
+        // A meter or limit is old if it was last updated before `cutoff`. `METER_RETENTION_MS` is 30 days, and two more days make
+        // that longer than any month. So even a monthly budget has been reset since then, and has nothing set aside for an old
+        // meter.
+        let cutoff = now.minus(METER_RETENTION_MS + 2 * DAY_MS);
         // Day 0 marks a merged line.
         let daily_lines = charges(state).filter(|charge| charge.day > 0).count();
-        // This range yields one item for each daily line too many.
+        // The length of this range is the number of daily lines to remove. Lines are visited oldest first, and each removed line
+        // consumes one item of the range.
         let mut excess = self.charges_kept as usize..daily_lines;
         state.spending_with_prefix(String::new()).filter(move |row| match row {
             Spending::Budget(budget) => {
@@ -52,14 +62,16 @@ impl TrimSpending {
 impl CommandHandler for TrimSpending {
     const NAME: &'static str = "trim_spending";
     const ALLOWED_SENDERS: Senders = Senders::System;
+    // The cluster refuses this command until all its nodes have been upgraded and its version has been raised to 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let removable: Vec<_> = self.removable(tx.state()).take(ROWS_MAX).cloned().collect();
+        let removable: Vec<_> = self.removable_rows(tx.state()).take(ROWS_MAX).cloned().collect();
         for row in removable {
             tx.remove(RowKey::Spending(row.key()));
             if let Spending::Charge(Charge { project, item, usage, .. }) = row {
-                // Add the line to its project's merged line, which has no day, person, host or account.
+                // Add the line to its project's merged line, which has no day, person, host or provider account. `added_to_bill`
+                // returns the sum of the new line and the existing merged line.
                 let item = Item { account: String::new(), ..item };
                 let sum = Charge { project, item, usage, ..Charge::default() }.added_to_bill(tx.state());
                 tx.put(Spending::Charge(sum).into());

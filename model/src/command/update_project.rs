@@ -1,36 +1,43 @@
-//! The replicated command `UpdateProject`, behind `stratavore projects set`.
+//! The replicated command `UpdateProject`, which `stratavore projects set` sends.
+//!
+//! A *runner* is one program that the cluster runs on a host. A *session* is one conversation of a coding agent, such as Claude
+//! Code. Both belong to a project.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::{check_command, check_path, truncate_text};
 use crate::project::WEIGHT_MAX;
-use crate::query::known_project;
+use crate::query::require_project;
 use crate::reply::Rejected;
 use crate::spending;
 use crate::tx::Tx;
 
-/// Changes the defaults of later launches. Runners and sessions keep what they were launched with. A field that is `None`
-/// leaves its setting unchanged.
+/// Changes a project's settings. Existing runners and sessions keep the settings that they were started with. A field that is
+/// `None` leaves its setting unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UpdateProject {
     pub project: ProjectName,
     /// The project's directory on the hosts.
     pub path: Option<String>,
-    /// Whether to set `command` and `agent`. An empty command cannot mean "unchanged", because it means the host's shell.
+    /// Whether to set `command` and `agent`. This flag is needed because an empty `command` does not mean "unchanged": it means
+    /// that runners start a shell.
     pub sets_command: bool,
+    /// The default command line of the project's runners.
     pub command: Vec<String>,
-    /// The name of the adapter, which is the code that drives the coding agent. If empty, it is inferred from the command.
+    /// Which kind of coding agent `command` starts. If this is empty, the kind is inferred from `command`.
     pub agent: String,
-    /// The project's share of a fully used cluster, relative to other projects.
+    /// The project's share of the cluster, relative to other projects. It matters when projects compete for the hosts.
     pub weight: Option<u32>,
-    /// The default time zone of the project's budgets and schedules. An empty string clears it.
+    /// The default time zone of the project's spending budgets and scheduled launches. An empty string clears it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
-    /// Whether the project's runners get a separate Unix account.
+    /// Whether each of the project's runners runs as a Unix user that belongs to the person who launched it.
     pub isolation: Option<crate::Isolation>,
 }
 
@@ -38,10 +45,12 @@ impl CommandHandler for UpdateProject {
     const NAME: &'static str = "update_project";
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    /// The command is refused while too many events are waiting to be exported from the cluster.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
+    /// The cluster uses this hash to check that a retried request has the same content as the original.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -58,7 +67,7 @@ impl CommandHandler for UpdateProject {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let mut project = known_project(tx.state(), &self.project)?.clone();
+        let mut project = require_project(tx.state(), &self.project)?.clone();
         if let Some(path) = &self.path {
             check_path("path", path)?;
             project.path.clone_from(path);
@@ -67,7 +76,7 @@ impl CommandHandler for UpdateProject {
             return Err(Rejected::bad_argument(
                 "weight",
                 format!("a weight is between 1 and {WEIGHT_MAX}"),
-                "choose one between",
+                "choose a weight in that range",
             ));
         }
         project.weight = self.weight.unwrap_or(project.weight);
@@ -81,8 +90,9 @@ impl CommandHandler for UpdateProject {
             project.time_zone = truncate_text(zone);
         }
         tx.put(project.into());
+        // The project's budgets that used its former time zone switch to the new one.
         spending::update_budget_time_zones(tx, &self.project, &former_zone);
-        tx.project_event(EventKind::ProjectUpdated, &self.project, "");
-        Ok(Success::project(self.project.clone()))
+        tx.emit_project_event(EventKind::ProjectUpdated, &self.project, "");
+        Ok(Success::with_project_name(self.project.clone()))
     }
 }

@@ -1,31 +1,33 @@
-//! The replicated command `UseTerminal` records in the audit log that a person has accessed a runner. The typed input is never recorded.
+//! The replicated command `UseTerminal` records in the audit log that someone has accessed a runner, for example by typing into
+//! its terminal. The typed input is never recorded. A *runner* is one program that the cluster runs on a host.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::reply::Reply;
-use crate::session::{SessionRecord, of_runner};
+use crate::session::{SessionRecord, session_of_runner};
 use crate::tx::Tx;
 
-/// Proposed by the node that allowed the access.
+/// One access to a runner. The node that allowed the access proposes this command to Raft.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UseTerminal {
     pub runner: RunnerId,
-    /// The kind of access: `send` (input without attaching), `attach`, `steal` (taking the keyboard from someone), `exec`,
-    /// `message from runner ID` or `stop from runner ID`.
+    /// The kind of access: `send` (input without attaching), `attach`, `steal` (taking the keyboard from someone) or `exec`. When
+    /// another runner sends a message to this runner or stops it, the value is `message from runner ID` or `stop from runner ID`.
     pub how: String,
 }
 
 impl CommandHandler for UseTerminal {
     const NAME: &'static str = "use_terminal";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    // Nodes older than cluster version 6 do not know this command.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(self)
+        hash_payload::<Self>(self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -35,9 +37,12 @@ impl CommandHandler for UseTerminal {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(runner) = tx.state().runner(self.runner).cloned() {
-            tx.runner_event(EventKind::TerminalUsed, &runner, &self.how);
-            // Mark the session as active, so that it is not stopped as idle to make room for others before its program reacts to the input.
-            if let Some(session) = of_runner(tx.state(), &runner).filter(|_| runner.state.is_placed()) {
+            tx.emit_runner_event(EventKind::TerminalUsed, &runner, &self.how);
+            // If the runner runs a session (a conversation with a coding agent), mark that session as active. Otherwise the
+            // cluster could take the session for idle before the coding agent reacts to the input, and stop it to make room for
+            // other runners. `is_placed` means that the runner is assigned to a host and has not ended.
+            if let Some(session) = session_of_runner(tx.state(), &runner).filter(|_| runner.state.is_placed())
+            {
                 tx.put(SessionRecord { active_at: tx.now(), ..session.clone() }.into());
             }
         }

@@ -1,5 +1,5 @@
-//! A condition on a host, parsed from the argument of `launch --require`, `--forbid`, `--prefer` or `--avoid`. The scheduler evaluates
-//! conditions to choose a host.
+//! A condition on a host, parsed from the argument of `launch --require`, `--forbid`, `--prefer` or `--avoid`. The scheduler
+//! evaluates conditions to choose a host for a *runner*, a command that the cluster runs.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -11,12 +11,13 @@ use crate::canonical;
 use crate::host::HostRecord;
 use crate::limits::is_label_text;
 use crate::load::HostLoad;
-use crate::session::PROGRAM_FEATURE;
+use crate::session::PROGRAM_FEATURE_PREFIX;
 
-/// A named set of runners that conditions can refer to. The stored name is `PROJECT/NAME`, so that each project has its own groups.
+/// A named set of runners that conditions can refer to. The stored name is `PROJECT/NAME`, so that each project has its own
+/// groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Group {
-    /// A hash of the name, for speed: the scheduler looks groups up on every host.
+    /// A hash of the name, by which the group is looked up. This is for speed: the scheduler looks the group up on every host.
     #[serde(skip)]
     pub(crate) key: u64,
     name: String,
@@ -26,7 +27,7 @@ impl Group {
     #[must_use]
     pub fn named(name: String) -> Self {
         let hash = canonical::hash(&name);
-        Self { key: u64::from_le_bytes(std::array::from_fn(|at| hash[at])), name }
+        Self { key: u64::from_le_bytes(std::array::from_fn(|index| hash[index])), name }
     }
 
     #[must_use]
@@ -46,7 +47,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    /// Longer operators first, for the parser.
+    /// The parser tries these in order, so `>=` and `<=` must come before `>` and `<`.
     const ALL: [Self; 5] = [Self::AtLeast, Self::AtMost, Self::Above, Self::Below, Self::Equal];
 
     const fn operator(self) -> &'static str {
@@ -59,6 +60,7 @@ impl Comparison {
         }
     }
 
+    /// `order` is the result of comparing the host's version with the version in the condition.
     const fn accepts(self, order: Ordering) -> bool {
         match self {
             Self::AtLeast => order.is_ge(),
@@ -73,13 +75,14 @@ impl Comparison {
 /// A statement that is true or false of a host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Condition {
-    /// `KEY=VALUE`, or `KEY` with any value.
+    /// `KEY=VALUE`: the host has that label. `KEY` alone accepts any value.
     Label(String, Option<String>),
     /// `host:NAME`.
     Host(String),
-    /// `feature:WORD`: the host's agent advertises that feature.
+    /// `feature:WORD`: the host advertises that feature.
     Feature(String),
-    /// `program:NAME` or `program:NAME>=2.1`. Only as many parts of the version are compared as the condition gives.
+    /// `program:NAME` or `program:NAME>=2.1`: the host has that program. Only as many parts of the version are compared as the
+    /// condition gives, so `=2.1` matches 2.1.3.
     Program(String, Option<(Comparison, Vec<u32>)>),
     /// `group:NAME`: a runner of that group is on the host.
     Group(Group),
@@ -102,7 +105,7 @@ impl Condition {
                     actual.split('.').map(|part| part.parse().unwrap_or(0)).chain(std::iter::repeat(0_u32));
                 comparison.accepts(parts.take(wanted.len()).cmp(wanted.iter().copied()))
             }),
-            Self::Group(group) => load.members(group) > 0,
+            Self::Group(group) => load.member_count(group) > 0,
         }
     }
 
@@ -117,12 +120,12 @@ impl Condition {
 }
 
 impl HostRecord {
-    /// The text after `program:NAME` in each of the host's features: empty for the feature that names the program, and `=VERSION` for
-    /// the one that gives its version.
+    /// Returns the rest of each host feature that begins with `program:NAME`. The rest is empty for the feature that says the
+    /// program is installed, and `=VERSION` for the feature that gives its version.
     fn program_suffixes<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.features
             .iter()
-            .filter_map(move |feature| feature.strip_prefix(PROGRAM_FEATURE)?.strip_prefix(name))
+            .filter_map(move |feature| feature.strip_prefix(PROGRAM_FEATURE_PREFIX)?.strip_prefix(name))
     }
 
     #[must_use]
@@ -164,11 +167,11 @@ impl FromStr for Condition {
         match (text.split_once(':'), text.split_once('=')) {
             (Some(("host", name)), _) => parse_name(name).map(Self::Host),
             (Some(("feature", feature)), _) => {
-                // A feature may contain colons, which a name may not. They are replaced for the check only.
+                // Colons are valid in a feature, but `parse_name` rejects them. They are replaced for the check only.
                 parse_name(&feature.replace(':', "-")).map(|_| Self::Feature(feature.into()))
             }
             (Some(("program", text)), _) => parse_program(text),
-            // The group's name is validated later, when the launch prefixes it with the project.
+            // The group's name is validated later, when the project's name is put in front of it.
             (Some(("group", name)), _) => Ok(Self::Group(Group::named(name.into()))),
             (None, Some((key, value))) if is_label_text(value) => {
                 Ok(Self::Label(parse_name(key)?, Some(value.into())))
@@ -203,9 +206,9 @@ mod tests {
     use crate::lab::Lab;
 
     #[test]
-    fn versions_are_compared_by_number_and_as_far_as_they_are_given() {
+    fn versions_are_compared_numerically_and_only_in_the_parts_that_the_condition_gives() {
         let mut lab = Lab::new();
-        let id = lab.host("a", 1);
+        let id = lab.add_connected_host("a", 1);
         let mut host = lab.state.host(id).unwrap().clone();
         host.features = ["program:claude", "program:claude=2.10.3", "program:git", "isolation:user"]
             .map(Into::into)
@@ -214,8 +217,8 @@ mod tests {
         for version in ["", ">=2.9", ">= 2.10.3", "=2", "=2.10", "=2.10.3.0", "<2.11", "<=2.10", ">1"] {
             assert!(holds(&format!("program:claude{version}")), "{version}");
         }
-        for other in ["claude>2.10", "claude<2.10.3", "claude=2.1", "claud", "claud>=0", "git>=0", "codex"] {
-            assert!(!holds(&format!("program:{other}")), "{other}");
+        for unmet in ["claude>2.10", "claude<2.10.3", "claude=2.1", "claud", "claud>=0", "git>=0", "codex"] {
+            assert!(!holds(&format!("program:{unmet}")), "{unmet}");
         }
         assert!(holds("feature:isolation:user") && holds("host:a") && !holds("host:b"));
     }
@@ -239,7 +242,7 @@ mod tests {
     }
 
     proptest! {
-        /// This matters because the log stores conditions as text.
+        /// This matters because the Raft log stores conditions as text.
         #[test]
         fn a_condition_round_trips_through_text(text in "(host:|feature:|program:|group:)?[a-c:/ä ]{0,3}[<>=]{0,2}[0-9. +]{0,12}") {
             if let Ok(condition) = text.parse::<Condition>() {

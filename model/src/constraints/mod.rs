@@ -1,9 +1,11 @@
-//! The placement constraints that a launch can ask for beyond slots, CPU, memory and labels. The launch command validates them, and the
-//! scheduler reads them.
+//! Constraints on which host a runner is placed on. A *runner* is one command that the cluster runs, and a *launch* is the
+//! request to start runners. The constraints are validated when the cluster processes the launch, and the scheduler reads them.
+//! The basic needs of a runner, such as CPU, memory and the `key=value` labels that its host must have, are in [`crate::Need`].
 //!
-//! A group is a named set of runners that are placed with regard to each other. A taint is a tag on a host that keeps away runners that do
-//! not tolerate it. A countable resource, such as GPUs or licences, belongs either to a host or to the whole cluster. One that belongs
-//! to the cluster is called shared.
+//! - A *group* is a named set of runners. Constraints can refer to a group, for example to spread its runners over hosts.
+//! - A *taint* is a tag on a host that keeps away all runners that do not tolerate the tag.
+//! - A *countable resource*, such as GPUs or licences, belongs either to a host or to the whole cluster. A resource of the whole
+//!   cluster is called *shared*.
 
 mod condition;
 
@@ -35,17 +37,20 @@ pub const EACH_HOST: &str = "host";
 pub struct Constraints {
     /// The group that the runner belongs to.
     pub group: Option<Group>,
-    /// The host label over whose values the runner's group is spread, or [`EACH_HOST`]; empty means no spreading.
+    /// The name of a host label, such as `zone`. The runners of the group are spread over the different values of that label. It
+    /// can also be [`EACH_HOST`], or empty for no spreading.
     pub spread: String,
-    /// The resources that the runner needs of its host. A launch puts all resources here; validation moves the shared ones to `shared`.
+    /// The resources that the runner needs on its host. A launch request lists all resources here, and validation then moves the
+    /// shared resources to the field `shared`.
     pub resources: Amounts,
-    /// The cluster-wide resources that the runner needs.
+    /// The shared resources that the runner needs.
     pub shared: Amounts,
     /// The taints that the runner tolerates.
     pub tolerations: Vec<String>,
     /// Conditions that must be true of the runner's host.
     pub require: Vec<Condition>,
-    /// Conditions that must be false. Forbidding a group works both ways: that group's runners are also kept off this runner's host.
+    /// Conditions that must be false of the runner's host. A condition on a group is true of a host that has a runner of that
+    /// group. Forbidding a group works both ways: that group's runners are also kept off this runner's host.
     pub forbid: Vec<Condition>,
     /// Conditions that make a host a better choice if they are true.
     pub prefer: Vec<Condition>,
@@ -53,23 +58,27 @@ pub struct Constraints {
     pub avoid: Vec<Condition>,
 }
 
-/// Hashes only the constraints that rule out a host whatever else runs on it. So groups and preferences are left out.
-/// [`crate::Need::fingerprint`] relies on this.
+/// Hashes the resources, the tolerations, and the required and forbidden conditions. Preferences and everything about groups are
+/// left out on purpose. This hash is part of [`crate::Need::fingerprint`], by which the scheduler caches the hosts that suit a
+/// runner. Runners that differ only in groups or preferences must share one entry of that cache.
 impl Hash for Constraints {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (&self.resources, &self.shared, &self.tolerations).hash(hasher);
         self.requirements()
             .filter(|(condition, _)| condition.group().is_none())
-            .for_each(|one| one.hash(hasher));
+            .for_each(|requirement| requirement.hash(hasher));
     }
 }
 
-/// Pairs each condition of `yes` with `true`, and each of `no` with `false`.
+/// Pairs each condition in `positive` with `true`, and each condition in `negative` with `false`.
 fn with_polarity<'a>(
-    yes: &'a [Condition],
-    no: &'a [Condition],
+    positive: &'a [Condition],
+    negative: &'a [Condition],
 ) -> impl Iterator<Item = (&'a Condition, bool)> {
-    yes.iter().map(|one| (one, true)).chain(no.iter().map(|one| (one, false)))
+    positive
+        .iter()
+        .map(|condition| (condition, true))
+        .chain(negative.iter().map(|condition| (condition, false)))
 }
 
 impl Constraints {
@@ -100,7 +109,7 @@ impl Constraints {
         with_polarity(&self.prefer, &self.avoid)
     }
 
-    /// The requirements that a host fails.
+    /// The entries of [`Self::requirements`] that `host` does not meet.
     pub fn unmet<'a>(
         &'a self,
         host: &'a HostRecord,
@@ -109,38 +118,44 @@ impl Constraints {
         self.requirements().filter(|(condition, wanted)| condition.holds(host, load) != *wanted)
     }
 
-    /// Host resources and cluster-wide resources.
+    /// All resources that the runner needs: those on its host, and the shared ones.
     pub fn amounts(&self) -> impl Iterator<Item = (&String, &u64)> {
         self.resources.iter().chain(&self.shared)
     }
 
-    /// Validates the constraints and returns their stored form, in which groups are prefixed with the project and shared resources are
-    /// separated from host resources. Calling it again changes nothing.
+    /// Validates the constraints and returns their stored form. In that form, group names are prefixed with the project, and
+    /// shared resources are separated from host resources. Validating the stored form again changes nothing.
     pub(crate) fn validated(&self, state: &State, project: &ProjectName) -> Result<Self, Rejected> {
         let lists = [&self.require, &self.forbid, &self.prefer, &self.avoid];
+        // The limit on the number of labels also serves as the limit on conditions.
         if lists.iter().map(|list| list.len()).sum::<usize>() > LABELS_MAX {
             let message = format!("a runner has at most {LABELS_MAX} conditions");
-            return Err(Rejected::bad_argument(FIELD, message, "label the hosts, and name the label"));
+            return Err(Rejected::bad_argument(
+                REQUEST_FIELD,
+                message,
+                "give the suitable hosts a label, and require that label instead",
+            ));
         }
-        check_names(FIELD, self.tolerations.iter())?;
-        check_names(FIELD, Some(&self.spread).filter(|label| !label.is_empty()).into_iter())?;
+        check_names(REQUEST_FIELD, self.tolerations.iter())?;
+        check_names(REQUEST_FIELD, Some(&self.spread).filter(|label| !label.is_empty()).into_iter())?;
         let amounts = self.amounts().map(|(name, amount)| (name.clone(), *amount)).collect();
-        check_amounts(FIELD, &amounts)?;
+        check_amounts(REQUEST_FIELD, &amounts)?;
         let mut stored = Self { resources: Amounts::new(), shared: Amounts::new(), ..self.clone() };
         for (name, amount) in amounts.into_iter().filter(|(_, amount)| *amount > 0) {
             let target =
                 if is_shared(state, &name, amount)? { &mut stored.shared } else { &mut stored.resources };
             target.insert(name, amount);
         }
+        // Spreading needs a group, so a runner that names none joins its project's group `default`.
         if stored.group.is_none() && !stored.spread.is_empty() {
             stored.group = Some(Group::named("default".into()));
         }
         let lists = [&mut stored.require, &mut stored.forbid, &mut stored.prefer, &mut stored.avoid];
-        let named_groups = lists.into_iter().flatten().filter_map(|condition| match condition {
+        let groups_in_conditions = lists.into_iter().flatten().filter_map(|condition| match condition {
             Condition::Group(group) => Some(group),
             _ => None,
         });
-        for group in named_groups.chain(&mut stored.group) {
+        for group in groups_in_conditions.chain(&mut stored.group) {
             *group = qualify_group(group, project)?;
         }
         stored.check_possible()?;
@@ -149,18 +164,27 @@ impl Constraints {
 
     /// Refuses constraints that could never be met.
     fn check_possible(&self) -> Result<(), Rejected> {
-        if let Some(both) = self.require.iter().find(|condition| self.forbid.contains(condition)) {
+        if let Some(condition) = self.require.iter().find(|condition| self.forbid.contains(condition)) {
             return Err(Rejected::bad_argument(
-                FIELD,
-                format!("{both} is both required and forbidden"),
-                "leave one out",
+                REQUEST_FIELD,
+                format!("{condition} is both required and forbidden"),
+                "remove one of the two conditions",
             ));
         }
-        match self.require.iter().find(|one| one.group().is_some() && one.group() == self.group.as_ref()) {
-            Some(own) => {
-                let message =
-                    format!("it requires its own {own}, so the first of that group could never start");
-                Err(Rejected::bad_argument(FIELD, message, format!("use --prefer {own}")))
+        match self
+            .require
+            .iter()
+            .find(|required| required.group().is_some() && required.group() == self.group.as_ref())
+        {
+            Some(own_group) => {
+                let message = format!(
+                    "the runner requires {own_group}, which is its own group, so the group's first runner could never start"
+                );
+                Err(Rejected::bad_argument(
+                    REQUEST_FIELD,
+                    message,
+                    format!("use `--prefer {own_group}` instead"),
+                ))
             }
             None => Ok(()),
         }
@@ -168,7 +192,7 @@ impl Constraints {
 }
 
 /// The request field that a refusal names.
-const FIELD: &str = "spec.constraints";
+const REQUEST_FIELD: &str = "spec.constraints";
 
 /// Checks a group's name, and prefixes it with `PROJECT/` unless it has that prefix.
 fn qualify_group(group: &Group, project: &ProjectName) -> Result<Group, Rejected> {
@@ -177,51 +201,53 @@ fn qualify_group(group: &Group, project: &ProjectName) -> Result<Group, Rejected
     if name.is_empty() || name.contains('/') || !is_label_text(name) {
         let message =
             format!("{:?} is not a valid name for a group of project {project}", truncate_text(name));
-        return Err(Rejected::bad_argument(FIELD, message, "use 1 to 63 letters, digits and - _ ."));
+        return Err(Rejected::bad_argument(REQUEST_FIELD, message, "use 1 to 63 letters, digits and - _ ."));
     }
     Ok(Group::named(prefix + name))
 }
 
-/// Whether a resource is cluster-wide. A name that neither the cluster nor a host has is refused, because it is far more often a typo than
-/// the resource of a host that has yet to join.
+/// Whether a resource is shared. A name that neither the cluster nor any host has declared is refused, because it is far more
+/// likely to be a typo than the resource of a host that has yet to join. An `amount` above the cluster's total is refused too.
 fn is_shared(state: &State, name: &str, amount: u64) -> Result<bool, Rejected> {
     match state.shared_resources().get(name) {
-        Some(all) if amount <= *all => Ok(true),
-        Some(all) => Err(Rejected::new(
+        Some(total) if amount <= *total => Ok(true),
+        Some(total) => Err(Rejected::new(
             Code::NoCapacity,
-            format!("the cluster has {all} {name}, and each runner asks for {amount}"),
+            format!("the cluster has {total} {name}, and each runner asks for {amount}"),
             format!("ask for less, or run `stratavore cluster resources {name}={amount}`"),
         )),
-        None if host_with(state, name).is_some() => Ok(false),
+        None if find_host_with_resource(state, name).is_some() => Ok(false),
         None => Err(Rejected::new(
             Code::NoHost,
             format!("neither a host nor the cluster has a resource {name}"),
             format!(
-                "declare it: `stratavore hosts resources HOST {name}=N` or `stratavore cluster resources {name}=N`"
+                "to declare it, run `stratavore hosts resources HOST {name}=N` or `stratavore cluster resources {name}=N`"
             ),
         )),
     }
 }
 
 /// Finds a host that declares this resource and has not been removed.
-pub(crate) fn host_with<'a>(state: &'a State, resource: &str) -> Option<&'a HostRecord> {
+pub(crate) fn find_host_with_resource<'a>(state: &'a State, resource: &str) -> Option<&'a HostRecord> {
     state.hosts().find(|host| host.state != HostState::Removed && host.resources.contains_key(resource))
 }
 
-/// Validates names of taints and resources.
+/// Validates the names of taints, resources or labels. They all follow the rules for labels.
 pub(crate) fn check_names<'a>(
     field: &str,
     mut names: impl ExactSizeIterator<Item = &'a String>,
 ) -> Result<(), Rejected> {
-    let next =
+    let advice =
         format!("give at most {LABELS_MAX} names of letters, digits and - _ . /, at most 63 characters each");
     if names.len() > LABELS_MAX {
-        return Err(Rejected::bad_argument(field, format!("{} names are too many", names.len()), next));
+        return Err(Rejected::bad_argument(field, format!("{} names are too many", names.len()), advice));
     }
     match names.find(|name| name.is_empty() || !is_label_text(name)) {
-        Some(name) => {
-            Err(Rejected::bad_argument(field, format!("{:?} is not a valid name", truncate_text(name)), next))
-        }
+        Some(name) => Err(Rejected::bad_argument(
+            field,
+            format!("{:?} is not a valid name", truncate_text(name)),
+            advice,
+        )),
         None => Ok(()),
     }
 }
@@ -242,8 +268,8 @@ pub(crate) fn check_amounts(field: &str, amounts: &Amounts) -> Result<(), Reject
     }
 }
 
-/// Adds `amounts` to `sum`, or subtracts them if `adding` is false. Entries that reach zero are removed, so that equal totals compare
-/// equal.
+/// Adds `amounts` to `sum`, or subtracts them if `adding` is false. Entries that reach zero are removed, so that equal totals
+/// compare equal.
 pub fn adjust_amounts<'a>(
     sum: &mut Amounts,
     amounts: impl IntoIterator<Item = (&'a String, &'a u64)>,
@@ -259,49 +285,51 @@ pub fn adjust_amounts<'a>(
     }
 }
 
-/// A resource of which less is free than a runner needs.
+/// A resource of which a runner needs more than is free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage<'a> {
     pub name: &'a str,
     pub needed: u64,
     pub free: u64,
     /// The total amount, whether free or in use.
-    pub all: u64,
+    pub total: u64,
 }
 
-/// Lists every needed resource with its free amount, even if there is enough of it.
+/// Returns one entry for each resource in `needed`. Despite the item type, this includes resources of which enough is free.
 fn availability<'a>(
     needed: &'a Amounts,
-    all: &'a Amounts,
+    totals: &'a Amounts,
     used: &'a Amounts,
 ) -> impl Iterator<Item = Shortage<'a>> {
     needed.iter().map(move |(name, needed)| {
-        let [all, used] = [all, used].map(|amounts| amounts.get(name).copied().unwrap_or(0));
-        Shortage { name, needed: *needed, free: all.saturating_sub(used), all }
+        let [total, used] = [totals, used].map(|amounts| amounts.get(name).copied().unwrap_or(0));
+        Shortage { name, needed: *needed, free: total.saturating_sub(used), total }
     })
 }
 
-/// The resources of which less is free than `needed`. `all` holds the total amounts.
+/// Returns the resources for which the `needed` amount is more than the free amount, which is `totals` minus `used`.
 pub fn shortages<'a>(
     needed: &'a Amounts,
-    all: &'a Amounts,
+    totals: &'a Amounts,
     used: &'a Amounts,
 ) -> impl Iterator<Item = Shortage<'a>> {
-    availability(needed, all, used).filter(|one| one.needed > one.free)
+    availability(needed, totals, used).filter(|resource| resource.needed > resource.free)
 }
 
-/// How many runners the free amounts are enough for.
+/// Returns how many runners fit into the free amounts if each runner takes `needed`. This is `usize::MAX` if nothing is needed.
 #[must_use]
-pub fn enough_for(needed: &Amounts, all: &Amounts, used: &Amounts) -> usize {
-    let least = availability(needed, all, used).filter_map(|one| one.free.checked_div(one.needed)).min();
-    least.and_then(|least| least.try_into().ok()).unwrap_or(usize::MAX)
+pub fn count_runners_that_fit(needed: &Amounts, totals: &Amounts, used: &Amounts) -> usize {
+    let count = availability(needed, totals, used)
+        .filter_map(|resource| resource.free.checked_div(resource.needed))
+        .min();
+    count.and_then(|count| count.try_into().ok()).unwrap_or(usize::MAX)
 }
 
 /// No resources.
 pub static NO_AMOUNTS: Amounts = Amounts::new();
 
 impl State {
-    /// Cluster-wide resources, such as floating licences.
+    /// The total amounts of the shared resources, such as floating licences.
     #[must_use]
     pub fn shared_resources(&self) -> &Amounts {
         self.cluster().map_or(&NO_AMOUNTS, |cluster| &cluster.resources)
@@ -309,6 +337,6 @@ impl State {
 
     /// How many more runners with these constraints the shared resources allow.
     pub(crate) fn shared_capacity(&self, constraints: &Constraints) -> usize {
-        enough_for(&constraints.shared, self.shared_resources(), self.shared_in_use())
+        count_runners_that_fit(&constraints.shared, self.shared_resources(), self.shared_in_use())
     }
 }

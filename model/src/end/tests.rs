@@ -25,8 +25,8 @@ const TABLE: [(Cause, [Action; 4]); 7] = [
     (Cause::Failure, [Stays, Stays, Policy, Policy]),
     (Cause::Person, [Stays, Stays, Stays, Stays]),
     (Cause::StartFailed, [Stays, Elsewhere, Elsewhere, Elsewhere]),
-    (Cause::Machine, [Stays, Elsewhere, Elsewhere, Elsewhere]),
-    (Cause::Drain, [AtOnce, AtOnce, AtOnce, AtOnce]),
+    (Cause::HostFailure, [Stays, Elsewhere, Elsewhere, Elsewhere]),
+    (Cause::StoppedToRestart, [AtOnce, AtOnce, AtOnce, AtOnce]),
     (Cause::Memory, [Elsewhere, Elsewhere, Elsewhere, Elsewhere]),
 ];
 
@@ -34,10 +34,10 @@ const TABLE: [(Cause, [Action; 4]); 7] = [
 fn every_cell_is_what_the_documentation_says() {
     for (cause, row) in TABLE {
         for ((on_disconnect, restart), expected) in POLICIES.into_iter().zip(row) {
-            let requested = |ran| Requested::Run { on_disconnect, restart, ran };
+            let requested = |ran| Requested::Run { on_disconnect, restart, was_reported_running: ran };
             assert_eq!(action_for(cause, requested(true)), expected, "{cause:?} {restart:?}");
             // A runner that was never reported running has no work to lose, so it restarts (rule P10 in docs/protocol.md).
-            let if_never_ran = if cause == Cause::Machine { Elsewhere } else { expected };
+            let if_never_ran = if cause == Cause::HostFailure { Elsewhere } else { expected };
             assert_eq!(action_for(cause, requested(false)), if_never_ran, "{cause:?} {restart:?}");
         }
         assert_eq!(action_for(cause, Requested::Kill), Stays);
@@ -55,14 +55,14 @@ fn reported() -> Vec<(Exit, Cause)> {
         (killed("signaled"), Cause::Failure),
         (killed("oom"), Cause::Failure),
         (killed("host_stopped"), Cause::Person),
-        (killed("restarted"), Cause::Drain),
+        (killed("restarted"), Cause::StoppedToRestart),
         (exit(Some(0), None, "killed"), Cause::Person),
         (exit(None, None, "start_failed: out of processes"), Cause::StartFailed),
         (exit(None, None, "workdir_missing"), Cause::StartFailed),
         (exit(None, None, "program_missing"), Cause::StartFailed),
-        (killed("lease_expired"), Cause::Machine),
-        (killed("host_shutdown"), Cause::Machine),
-        (exit(None, None, "shim_lost"), Cause::Machine),
+        (killed("lease_expired"), Cause::HostFailure),
+        (killed("host_shutdown"), Cause::HostFailure),
+        (exit(None, None, "shim_lost"), Cause::HostFailure),
     ]
 }
 
@@ -78,20 +78,20 @@ fn launch(lab: &mut Lab, (on_disconnect, restart): (OnDisconnect, RestartPolicy)
     let mut launch = lab.launch_command("web", 1);
     (launch.spec.on_disconnect, launch.spec.restart) = (on_disconnect, restart);
     let runner = launch.ids[0];
-    lab.user(Command::Launch(launch)).unwrap();
+    lab.apply_as_admin(Command::Launch(launch)).unwrap();
     runner
 }
 
 /// A host's report that this epoch has ended with `exit`.
 fn ended_with(lab: &Lab, runner: RunnerId, epoch: Epoch, exit: &Exit) -> crate::command::Observation {
     let state = if exit.code.is_some() { RunnerState::Terminated } else { RunnerState::Failed };
-    let mut ended = lab.observed(runner, epoch, 9, state);
+    let mut ended = lab.build_observation(runner, epoch, 9, state);
     ended.exit = Some(exit.clone());
     ended
 }
 
 #[test]
-fn every_reported_end_leads_to_its_cell() {
+fn every_reported_exit_leads_to_the_action_in_the_table() {
     for (exit, cause) in reported() {
         let row = TABLE.iter().find(|(of, _)| *of == cause).unwrap().1;
         for (requested, expected) in POLICIES.into_iter().zip(row) {
@@ -99,7 +99,7 @@ fn every_reported_end_leads_to_its_cell() {
                 let (mut lab, a, _) = lab();
                 let runner = launch(&mut lab, requested);
                 let epoch = lab.assign(runner, a).unwrap();
-                lab.report(a, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+                lab.report(a, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
                 let expected = match later_request {
                     Some(Requested::Kill) => lab.kill(&[runner], false).map(|_| Stays).unwrap(),
                     Some(_) => lab.restart(runner).map(|_| AtOnce).unwrap(),
@@ -118,7 +118,11 @@ fn every_reported_end_leads_to_its_cell() {
                     expected == Policy || (expected == Elsewhere && cause == Cause::StartFailed);
                 assert_eq!(waits, should_wait, "{exit:?} {requested:?} {later_request:?}: {record:?}");
                 if continues {
-                    assert_eq!(record.earlier.last().unwrap().exit.reason, exit.reason, "the true cause");
+                    assert_eq!(
+                        record.earlier.last().unwrap().exit.reason,
+                        exit.reason,
+                        "the reported reason is kept"
+                    );
                 }
             }
         }
@@ -160,10 +164,10 @@ impl Scenario {
         let (mut lab, host, _) = lab();
         let runner = launch(&mut lab, requested);
         let epoch = lab.assign(runner, host).unwrap();
-        lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
-        lab.unreachable(host).unwrap();
+        lab.report(host, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
+        lab.mark_unreachable(host).unwrap();
         // Thousands of scenarios: each is checked only at its end.
-        lab.checked = false;
+        lab.checks_invariants = false;
         Self { lab, host, runner, epoch, exit, boots: 0 }
     }
 
@@ -196,19 +200,19 @@ impl Scenario {
                 self.connect();
                 self.lab.confirm_reboot(self.host, u64::MAX).ok();
             }
-            Proof::Drain => drop(self.lab.user(Command::DrainHost(DrainHost { host: "a".into() }))),
+            Proof::Drain => drop(self.lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into() }))),
             Proof::Restore => {
                 let n = self.lab.state.incarnation() + 1;
                 let raise = RaiseIncarnation { n, nonce: [9; 16], reason: "restore".into() };
-                self.lab.system(Command::RaiseIncarnation(raise)).unwrap();
+                self.lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
             }
             Proof::RunnerDead => {
                 let declaration = DeclareRunnerDead { runner: self.runner.to_string(), seen: None };
-                self.lab.user(Command::DeclareRunnerDead(declaration)).ok();
+                self.lab.apply_as_admin(Command::DeclareRunnerDead(declaration)).ok();
             }
             Proof::HostDead => {
                 let declaration = DeclareHostDead { host: "a".into(), seen: None };
-                self.lab.user(Command::DeclareHostDead(declaration)).ok();
+                self.lab.apply_as_admin(Command::DeclareHostDead(declaration)).ok();
             }
             Proof::Removal => drop(self.lab.remove_host("a")),
         }
@@ -249,7 +253,7 @@ fn in_every_order(proofs: &[Proof], exit: Option<&Exit>, cause: Cause) {
 
 #[test]
 fn a_reported_exit_decides_in_any_order_of_proofs() {
-    let causes = [Cause::Success, Cause::Failure, Cause::Person, Cause::Machine];
+    let causes = [Cause::Success, Cause::Failure, Cause::Person, Cause::HostFailure];
     for cause in causes {
         let (exit, _) = reported().into_iter().find(|(_, of)| *of == cause).unwrap();
         in_every_order(&[Proof::Report, Proof::Fence, Proof::Drain, Proof::RunnerDead], Some(&exit), cause);
@@ -260,9 +264,17 @@ fn a_reported_exit_decides_in_any_order_of_proofs() {
 
 #[test]
 fn a_machine_failure_has_the_same_result_in_any_order_of_proofs() {
-    in_every_order(&[Proof::Fence, Proof::Drain, Proof::RunnerDead, Proof::HostDead], None, Cause::Machine);
-    in_every_order(&[Proof::Fence, Proof::Reboot, Proof::Drain, Proof::RunnerDead], None, Cause::Machine);
-    in_every_order(&[Proof::Restore, Proof::Drain, Proof::HostDead, Proof::Reboot], None, Cause::Machine);
-    in_every_order(&[Proof::Drain, Proof::Removal, Proof::Fence, Proof::RunnerDead], None, Cause::Machine);
-    in_every_order(&[Proof::Restore, Proof::Removal, Proof::Fence], None, Cause::Machine);
+    in_every_order(
+        &[Proof::Fence, Proof::Drain, Proof::RunnerDead, Proof::HostDead],
+        None,
+        Cause::HostFailure,
+    );
+    in_every_order(&[Proof::Fence, Proof::Reboot, Proof::Drain, Proof::RunnerDead], None, Cause::HostFailure);
+    in_every_order(&[Proof::Restore, Proof::Drain, Proof::HostDead, Proof::Reboot], None, Cause::HostFailure);
+    in_every_order(
+        &[Proof::Drain, Proof::Removal, Proof::Fence, Proof::RunnerDead],
+        None,
+        Cause::HostFailure,
+    );
+    in_every_order(&[Proof::Restore, Proof::Removal, Proof::Fence], None, Cause::HostFailure);
 }

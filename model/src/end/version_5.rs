@@ -1,38 +1,49 @@
-//! What follows a runner's end in cluster version 5, the first release. There the result depends on which proof of the end arrives first.
-//! Clusters that were not raised to version 6 need exactly this behaviour (rule P22 in docs/protocol.md), so nothing here may change.
-//! [`crate::lifecycle`] and a few commands call it.
+//! What happens after a runner (a command that the cluster runs) has ended, under the rules of cluster version 5. The cluster
+//! version is the set of features in force, and 5 is that of Stratavore's first release. Under these rules, whether the runner
+//! restarts depends on how the cluster first learns of the end, for example from the host's report or from a reboot of the host.
+//! Clusters that have not been upgraded to version 6 need exactly this behaviour (rule P22 in docs/protocol.md), so it must not
+//! change. [`crate::lifecycle`] and a few commands call this module.
 //!
-//! An epoch is one start of a runner. An ended runner is settled once it is proven that none of its processes is left. A runner is lost
-//! while the cluster cannot tell whether it runs. When its host loses contact, a `stop` runner stops and may start elsewhere, while a
-//! `keep` runner runs on and is never replaced. A fence is the leader's declaration that runners on a silent host are dead, so that they
-//! may start elsewhere; it is said to cover those runners. A project may have only so many runners at once; a runner that counts towards
-//! that limit is `admitted` and holds a quota place.
+//! Terms:
+//! - An *epoch* is one start of a runner.
+//! - A runner is *live* until it has ended. An ended runner is *settled* once it is proven that none of its processes is left.
+//! - A runner is *lost* while the cluster cannot tell whether it runs.
+//! - A runner's `on_disconnect` setting says what happens when its host loses contact with the cluster. A `stop` runner is then
+//!   stopped, and can be started elsewhere. A `keep` runner continues to run and is not replaced. However, every runner counts as
+//!   `stop` until it is first reported running (rule P10).
+//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they can be started elsewhere.
+//! - A project's quota limits how many runners it has at once. Each runner that counts towards the limit holds a *quota place*.
+//!
+//! Fields of a runner:
+//! - `want` is `Run` until someone asks the runner to stop.
+//! - `restart_wanted` means that the runner is to be queued again after it ends, whatever its restart policy says.
+//! - `retry` holds the state of the restart policy, such as the count of restarts. It is `None` if the runner has no such policy.
 
 use std::sync::Arc;
 
 use crate::event::EventKind;
 use crate::id::RunnerId;
-use crate::lease::{earlier_boot, effective_policy, waits_for_reboot};
+use crate::lease::{awaits_reboot_confirmation, earlier_boot_epoch, effective_policy};
 use crate::lifecycle::{
-    AfterStop, CLOSED_WHILE_LOST, End, HOST_FENCED, HOST_REBOOTED, KILLED, LOST_WITH_HOST, admit_waiting,
-    ask_to_stop, mark_lost, record_end, requeue,
+    AfterStop, CLOSED_WHILE_LOST, EpochEnd, HOST_FENCED, HOST_REBOOTED, KILLED, LOST_WITH_HOST,
+    admit_waiting, ask_to_stop, mark_lost, record_end, requeue,
 };
-use crate::restart::{self, LastStart, RESTART_LIMIT, RESTARTS_MAX, Retry, STABLE_MS, backoff};
+use crate::restart::{self, LastStart, RESTART_LIMIT, RESTARTS_MAX, Retry, STABLE_MS, backoff_ms};
 use crate::runner::{
-    EarlierBoot, Exit, Lost, Marks, OnDisconnect, RestartPolicy, RunnerRecord, RunnerState, Want,
+    EarlierBoot, Exit, LostReason, Marks, OnDisconnect, RestartPolicy, RunnerRecord, RunnerState, Want,
 };
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// The restart policy's decision about an end.
+/// What the restart policy decides when a runner has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
+enum RestartDecision {
     /// The runner stays ended.
     StaysEnded,
     /// The runner stays ended, since its command failed too often in a row.
     GaveUp,
     /// The runner is queued again.
-    Again {
+    Restart {
         /// The number of consecutive restarts, including this one.
         attempts: u32,
         delay_ms: u64,
@@ -44,9 +55,10 @@ enum Next {
 enum ExitKind {
     Success,
     Failure,
-    /// The host stopped the command after too long without contact. That is not the command's fault, so it restarts elsewhere (rule P9).
-    Expired,
-    /// Something other than the command itself ended it.
+    /// The host stopped the command because the host had no contact with the cluster for too long. That is not the command's
+    /// fault, so the runner restarts elsewhere (rule P9).
+    LeaseExpired,
+    /// The command was ended from outside.
     External,
 }
 
@@ -61,66 +73,79 @@ fn exit_kind(state: RunnerState, exit: Option<&Exit>) -> ExitKind {
         "signaled" | "oom" | "shim_lost" | "start_failed" | "workdir_missing" | "program_missing" => {
             ExitKind::Failure
         }
-        "lease_expired" => ExitKind::Expired,
-        // killed, restarted, host_stopped, host_rebooted, and unknown reasons: requested, or handled by another rule.
+        "lease_expired" => ExitKind::LeaseExpired,
+        // The remaining reasons are killed, restarted, host_stopped, host_rebooted and unknown ones. Such an end was either
+        // requested, or is handled by another rule.
         _ => ExitKind::External,
     }
 }
 
-/// What follows when the host has reported an epoch's end and nothing of its process tree is left.
-fn decide(runner: &RunnerRecord, state: RunnerState, exit: Option<&Exit>, now: Millis) -> Next {
+/// Decides whether to restart a runner whose host has reported that it has ended and that none of its processes is left.
+fn decide_restart(
+    runner: &RunnerRecord,
+    state: RunnerState,
+    exit: Option<&Exit>,
+    now: Millis,
+) -> RestartDecision {
     let Some(retry) = runner.retry.as_ref().filter(|_| runner.want == Want::Run) else {
-        return Next::StaysEnded;
+        return RestartDecision::StaysEnded;
     };
     // A runner that ran long enough starts its count of restarts anew.
-    let stable = now.since(retry.placed_at) >= STABLE_MS;
-    let earlier_attempts = if stable { 0 } else { retry.attempts };
-    let again =
-        Next::Again { attempts: earlier_attempts.saturating_add(1), delay_ms: backoff(earlier_attempts) };
+    let ran_long_enough = now.since(retry.placed_at) >= STABLE_MS;
+    let earlier_attempts = if ran_long_enough { 0 } else { retry.attempts };
+    let restart_after_backoff = RestartDecision::Restart {
+        attempts: earlier_attempts.saturating_add(1),
+        delay_ms: backoff_ms(earlier_attempts),
+    };
     match (runner.spec.restart, exit_kind(state, exit)) {
-        (RestartPolicy::Never, _) | (_, ExitKind::External) => Next::StaysEnded,
-        (_, ExitKind::Expired) => Next::Again { attempts: earlier_attempts, delay_ms: 0 },
-        (RestartPolicy::Always, _) => again,
-        (RestartPolicy::OnFailure, ExitKind::Success) => Next::StaysEnded,
-        (RestartPolicy::OnFailure, ExitKind::Failure) if earlier_attempts >= RESTARTS_MAX => Next::GaveUp,
-        (RestartPolicy::OnFailure, ExitKind::Failure) => again,
+        (RestartPolicy::Never, _) | (_, ExitKind::External) => RestartDecision::StaysEnded,
+        (_, ExitKind::LeaseExpired) => RestartDecision::Restart { attempts: earlier_attempts, delay_ms: 0 },
+        (RestartPolicy::Always, _) => restart_after_backoff,
+        (RestartPolicy::OnFailure, ExitKind::Success) => RestartDecision::StaysEnded,
+        (RestartPolicy::OnFailure, ExitKind::Failure) if earlier_attempts >= RESTARTS_MAX => {
+            RestartDecision::GaveUp
+        }
+        (RestartPolicy::OnFailure, ExitKind::Failure) => restart_after_backoff,
     }
 }
 
 /// Ends a live runner as its host has reported. If none of its processes is left, the restart policy decides what follows.
-pub(crate) fn end_as_reported(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
-    let clean = how.settled && how.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
-    let decision = if clean && !runner.restart_wanted {
-        decide(&runner, how.state, how.exit.as_ref(), tx.now())
+pub(crate) fn end_as_reported(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: EpochEnd) {
+    let no_process_left = ending.settled && ending.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
+    let decision = if no_process_left && !runner.restart_wanted {
+        decide_restart(&runner, ending.state, ending.exit.as_ref(), tx.now())
     } else {
-        Next::StaysEnded
+        RestartDecision::StaysEnded
     };
-    if decision == Next::GaveUp {
-        (how.state, how.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
+    if decision == RestartDecision::GaveUp {
+        (ending.state, ending.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
     }
-    let Next::Again { attempts, delay_ms } = decision else { return end(tx, runner, how) };
+    let RestartDecision::Restart { attempts, delay_ms } = decision else {
+        return end_runner(tx, runner, ending);
+    };
     let (id, project) = (runner.id, runner.project.clone());
-    record_end(tx, runner, how);
-    respawn(tx, id, attempts, delay_ms);
+    record_end(tx, runner, ending);
+    queue_restart(tx, id, attempts, delay_ms);
     admit_waiting(tx, &project);
 }
 
-/// Handles a runner that was reported as ended earlier, and is only now proven to have no process left (rule P15). Its restart policy
-/// may now apply.
-pub(crate) fn settled_late(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    let name_free = tx.state().live_runner_named(&runner.name).is_none();
-    let decision = decide(&runner, runner.state, runner.exit.as_deref(), tx.now());
+/// Handles a runner that was reported as ended earlier, and is only now proven to have no process left (rule P15). Its restart
+/// policy is applied now.
+pub(crate) fn settle_late(tx: &mut Tx<'_>, runner: RunnerRecord) {
+    // Names are unique among live runners, and another runner might have taken this name since the end.
+    let is_name_free = tx.state().live_runner_named(&runner.name).is_none();
+    let decision = decide_restart(&runner, runner.state, runner.exit.as_deref(), tx.now());
     let id = runner.id;
     tx.put_runner(runner);
-    if let Next::Again { attempts, delay_ms } = decision
-        && name_free
+    if let RestartDecision::Restart { attempts, delay_ms } = decision
+        && is_name_free
     {
-        respawn(tx, id, attempts, delay_ms);
+        queue_restart(tx, id, attempts, delay_ms);
     }
 }
 
-/// Queues an ended, settled runner again as its policy says.
-fn respawn(tx: &mut Tx<'_>, id: RunnerId, attempts: u32, delay_ms: u64) {
+/// Queues an ended, settled runner again as its restart policy says.
+fn queue_restart(tx: &mut Tx<'_>, id: RunnerId, attempts: u32, delay_ms: u64) {
     let Some(runner) = tx.state().runner(id).cloned() else { return };
     let policy = runner.spec.restart;
     let not_before = if delay_ms == 0 { Millis(0) } else { tx.now().plus(delay_ms) };
@@ -129,21 +154,25 @@ fn respawn(tx: &mut Tx<'_>, id: RunnerId, attempts: u32, delay_ms: u64) {
         .exit
         .clone()
         .unwrap_or_else(|| Arc::new(Exit { reason: runner.reason.clone(), ..Exit::default() }));
-    let how = exit.describe();
-    let last = runner.epoch.zip(runner.host).map(|(epoch, host)| LastStart { epoch, host, exit });
+    let exit_description = exit.describe();
+    let last_start = runner.epoch.zip(runner.host).map(|(epoch, host)| LastStart { epoch, host, exit });
     let when = if delay_ms == 0 { String::from("now") } else { format!("in {} s", delay_ms / 1000) };
-    let why =
-        format!("{}: {how}; {} {when}", policy.as_str(), restart::format_restart_count(policy, attempts));
-    let retry = Some(Retry { attempts, not_before, placed_at, last, involuntary_restarts: 0 });
+    let why = format!(
+        "{}: {exit_description}; {} {when}",
+        policy.as_str(),
+        restart::format_restart_count(policy, attempts)
+    );
+    let retry = Some(Retry { attempts, not_before, placed_at, last: last_start, involuntary_restarts: 0 });
     requeue(tx, RunnerRecord { retry, ..runner }, &why);
 }
 
-/// Ends a live runner, frees its quota place, and queues it again if that was asked for.
-pub(crate) fn end(tx: &mut Tx<'_>, runner: RunnerRecord, how: End) {
-    let (project, why) = (runner.project.clone(), how.reason.clone());
-    let runner = record_end(tx, runner, how);
+/// Ends a live runner, frees its quota place, and queues it again if `restart_wanted` is set and the runner is settled.
+pub(crate) fn end_runner(tx: &mut Tx<'_>, runner: RunnerRecord, ending: EpochEnd) {
+    let (project, why) = (runner.project.clone(), ending.reason.clone());
+    let runner = record_end(tx, runner, ending);
     if runner.restart_wanted && runner.settled {
-        // Queue it before admitting others, so that it can take back the quota place that it has just freed.
+        // Queue the runner before `admit_waiting` hands out quota places, so that it can take back the one that it has just
+        // freed.
         requeue(tx, runner, &why);
     } else if runner.restart_wanted {
         tx.put_runner(RunnerRecord { restart_wanted: false, ..runner });
@@ -151,89 +180,104 @@ pub(crate) fn end(tx: &mut Tx<'_>, runner: RunnerRecord, how: End) {
     admit_waiting(tx, &project);
 }
 
-/// Ends an epoch whose end no host reported, but which is proven or which an operator has declared (rules P8, P15). An epoch that had
-/// already ended becomes settled. A `stop` runner is queued again at once, unless it was asked to stop (rule P9). After a fence, a
-/// runner that was never reported running is queued again too (rule P10).
+/// Ends an epoch without a report from its host, because the end is proven in another way or an operator has declared it (rules
+/// P8, P15). A runner that had already ended only becomes settled. A `stop` runner is queued again at once, unless someone had
+/// asked to end it (rule P9). After a fence, the same applies to a `keep` runner that was never reported running, because it
+/// still counts as `stop` (rule P10).
 pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     let fenced_while_starting = reason == HOST_FENCED && runner.state == RunnerState::Starting;
-    let again = fenced_while_starting || runner.on_disconnect == OnDisconnect::Stop;
+    let should_restart = fenced_while_starting || runner.on_disconnect == OnDisconnect::Stop;
     if !runner.is_live() {
         tx.put_runner(RunnerRecord { settled: true, ..runner });
         return;
     }
-    let restart_wanted = runner.restart_wanted || (again && runner.want == Want::Run);
+    let restart_wanted = runner.restart_wanted || (should_restart && runner.want == Want::Run);
     let exit = Some(Exit { reason: reason.to_owned(), ..Exit::default() });
-    let how = End { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true };
-    end(tx, RunnerRecord { restart_wanted, ..runner }, how);
+    let ending = EpochEnd { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true };
+    end_runner(tx, RunnerRecord { restart_wanted, ..runner }, ending);
 }
 
-/// Handles a runner whose host has a new boot id. That suggests that its processes are gone, but the id may come from a clone of the
-/// machine (rule P8). So a runner that should restart stays lost until the reboot is confirmed. Any other fails, but is not settled yet.
+/// Handles a runner whose host reports a new kernel boot id. A new id suggests a reboot, which would have ended the runner's
+/// processes. But the id might instead come from a clone of the machine (rule P8). A runner that should restart therefore stays
+/// lost until the reboot is confirmed. Any other runner is marked as failed, but is not settled yet.
 pub(crate) fn end_by_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    let again = runner.on_disconnect == OnDisconnect::Stop && runner.want == Want::Run;
-    if again || runner.restart_wanted {
+    let should_restart = runner.on_disconnect == OnDisconnect::Stop && runner.want == Want::Run;
+    if should_restart || runner.restart_wanted {
         if runner.lost.is_none() {
-            tx.runner_event(EventKind::RunnerLost, &runner, Lost::HostRebooted.as_str());
+            tx.emit_runner_event(EventKind::RunnerLost, &runner, LostReason::HostRebooted.as_str());
         }
-        tx.put_runner(RunnerRecord { lost: Some(Lost::HostRebooted), ..runner });
+        tx.put_runner(RunnerRecord { lost: Some(LostReason::HostRebooted), ..runner });
         return;
     }
     let exit = Some(Exit { reason: HOST_REBOOTED.into(), ..Exit::default() });
-    end(tx, runner, End { state: RunnerState::Failed, exit, reason: HOST_REBOOTED.into(), settled: false });
+    end_runner(
+        tx,
+        runner,
+        EpochEnd { state: RunnerState::Failed, exit, reason: HOST_REBOOTED.into(), settled: false },
+    );
 }
 
-/// `stratavore kill` of one runner.
+/// Carries out `stratavore kill` for one runner.
 pub(crate) fn kill(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool) {
-    // The last argument says whether the runner is settled.
-    let ended = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
+    // The last argument of this closure says whether the runner is settled.
+    let make_end =
+        |state, reason: &str, settled| EpochEnd { state, exit: None, reason: reason.into(), settled };
     // Remember the request id, so that a retry of the kill finds this runner.
     let runner = RunnerRecord { stop_request_id: tx.request_id.or(runner.stop_request_id), ..runner };
     if runner.state == RunnerState::Pending {
-        end(tx, runner, ended(RunnerState::Terminated, KILLED, true));
+        end_runner(tx, runner, make_end(RunnerState::Terminated, KILLED, true));
     } else if runner.lost.is_some() && force {
-        // End the runner without proof; its host is told to stop any remaining processes when it returns (rule P15). Setting `want` keeps
-        // the restart policy from restarting the runner then.
+        // End the runner without proof. When its host reconnects, the host is told to stop any remaining processes (rule P15).
+        // Setting `want` keeps the restart policy from restarting the runner after that.
         let has_restart_policy = runner.retry.is_some();
         let want = if has_restart_policy { Want::Stop { force: true } } else { runner.want };
         let runner = RunnerRecord { restart_wanted: false, want, ..runner };
-        end(tx, runner, ended(RunnerState::Failed, CLOSED_WHILE_LOST, false));
+        end_runner(tx, runner, make_end(RunnerState::Failed, CLOSED_WHILE_LOST, false));
     } else {
         ask_to_stop(tx, runner, force, AfterStop::End);
     }
 }
 
-/// Handles a runner on a removed host (rule P18). If a fence can still cover it, it is lost until then, and is placed elsewhere afterwards.
-/// Otherwise it ends now.
+/// Handles a runner on a removed host (rule P18). The runner might still be running there. If the leader will be able to declare
+/// it dead once the host has been silent for long enough (a fence), the runner is only marked as lost now, and is placed
+/// elsewhere after that declaration. Otherwise it ends now.
 pub(crate) fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord) {
+    // `effective_policy` is the `on_disconnect` setting that actually applies. It is `keep` if the host cannot be fenced.
     let awaits_fence = effective_policy(tx.state(), &runner) == OnDisconnect::Stop
-        || (waits_for_reboot(tx.state(), &runner) && runner.is_live());
+        || (awaits_reboot_confirmation(tx.state(), &runner) && runner.is_live());
     if !runner.is_live() {
         tx.put_runner(RunnerRecord { settled: true, ..runner });
     } else if awaits_fence {
-        mark_lost(tx, runner, Lost::HostRemoved);
+        mark_lost(tx, runner, LostReason::HostRemoved);
     } else {
         let runner = RunnerRecord { restart_wanted: false, ..runner };
         let (state, reason) = (RunnerState::Failed, LOST_WITH_HOST.into());
-        end(tx, runner, End { state, exit: None, reason, settled: true });
+        end_runner(tx, runner, EpochEnd { state, exit: None, reason, settled: true });
     }
 }
 
-/// Called when the cluster is raised to version 6. Runners that are on a host at that moment will end under the new rules, so this adds the
-/// data that those rules need.
+/// Called when the cluster is upgraded to version 6. Runners that are on a host at that moment will end under the new rules, so
+/// this adds the data that those rules need.
 pub(crate) fn migrate_to_version_6(tx: &mut Tx<'_>) {
     let now = tx.now();
-    let on_hosts: Vec<_> = tx.state().runners().filter(|r| r.occupies().is_some()).cloned().collect();
+    let on_hosts: Vec<_> = tx.state().runners().filter(|r| r.occupied_host().is_some()).cloned().collect();
     for runner in on_hosts {
-        let boot =
-            earlier_boot(tx.state(), &runner).map(|host_epoch| EarlierBoot { host_epoch, widened_ms: 0 });
-        let decision = if runner.is_live() {
-            Next::StaysEnded
-        } else {
-            decide(&runner, runner.state, runner.exit.as_deref(), now)
-        };
+        // Version 6 records an unconfirmed reboot of the host in the runner's `marks.boot` (rule P8). A *host epoch*, unlike a
+        // runner's epoch, is a period during which the host counts as present. The host gets a new one when it connects after a
+        // fence or a reboot. `host_epoch` is the one from before the reboot. The reboot is confirmed once the host has sent
+        // nothing under that host epoch for longer than the runner could survive without contact with the cluster.
+        //
+        // During maintenance (an announced absence of the nodes), runners may survive longer without contact, so the confirmation
+        // must wait longer too. `widened_ms` is that extra time. The migration adds none.
+        let boot = earlier_boot_epoch(tx.state(), &runner)
+            .map(|host_epoch| EarlierBoot { host_epoch, widened_ms: 0 });
+        // An ended runner occupies a host only until it is settled, so the ended runners in `on_hosts` are all unsettled. Version
+        // 5 decides on their restart when they settle. Version 6 decides as soon as a runner ends, so the decision is made now.
+        let has_ended = !runner.is_live();
+        let decision = has_ended.then(|| decide_restart(&runner, runner.state, runner.exit.as_deref(), now));
         let retry = match (decision, &runner.retry) {
-            (Next::Again { attempts, delay_ms }, Some(retry)) => {
-                Some(Retry { attempts, ..retry.clone() }.after(now, delay_ms))
+            (Some(RestartDecision::Restart { attempts, delay_ms }), Some(retry)) => {
+                Some(Retry { attempts, ..retry.clone() }.with_delay(now, delay_ms))
             }
             _ => None,
         };

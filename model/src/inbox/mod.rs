@@ -1,8 +1,10 @@
-//! The inbox: questions that agent programs ask of people, and the policies that answer some automatically (rule S7 in docs/protocol.md). A
-//! question asks for a permission, a choice or the approval of a plan. Its row holds the beginning of the text; the full text stays on the
-//! host.
+//! The inbox: the questions that coding agents ask people, and the policies that answer some of them automatically (rule S7 in
+//! docs/protocol.md). A question asks for a permission, a choice or the approval of a plan. The question's row in the replicated
+//! state holds at most the beginning of a long text; the full text stays on the host where the coding agent runs.
 //!
-//! A question belongs to one epoch (one start) of a runner, and is closed when that epoch ends.
+//! A *runner* is a command that the cluster runs, here a coding agent, and an *epoch* is one start of a runner. A question
+//! belongs to one epoch. It is closed when the coding agent confirms the answer or withdraws the question, or when the epoch
+//! ends.
 
 mod policy;
 
@@ -12,7 +14,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 pub use policy::{POLICIES_MAX, PolicyRecord};
-pub(crate) use policy::{matching_policy, remove_policies_of};
+pub(crate) use policy::{matching_policy, remove_policies_created_by};
 
 use crate::canonical;
 use crate::event::EventKind;
@@ -26,45 +28,52 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Size limit for a question in its row, and for an answer.
+/// The maximum size of a question's text in its row, and of an answer's text.
 pub const QUESTION_BYTES_MAX: usize = 4096;
-/// Limits on unclosed questions: per session, and for the cluster.
+/// The maximum number of pending questions in one session (one conversation with a coding agent). A question is *pending* until
+/// it is closed, even if it already has an answer.
 pub const PENDING_OF_SESSION_MAX: usize = 32;
+/// The maximum number of pending questions in the whole cluster.
 pub const PENDING_MAX: usize = 10_000;
 /// How many closed questions are kept, so that someone who answers too late can be told what happened.
-pub const CLOSED_KEPT: usize = 1000;
-/// Limits on the number of choices of a question, and on the size of a choice or a tool name.
+pub const CLOSED_QUESTIONS_MAX: usize = 1000;
+/// The maximum number of choices of a question.
 const CHOICES_MAX: usize = 16;
+/// The maximum size of a label, that is, of a choice or a tool name.
 const LABEL_BYTES_MAX: usize = 200;
 
-/// Choices of a question that asks for a permission.
+// The choices of a question that asks for a permission.
 pub const ALLOW: &str = "allow";
 pub const DENY: &str = "deny";
 pub const ALWAYS: &str = "always";
-/// Kinds of questions.
+
+// The kinds of question: the permission to use a tool, a choice between options, and the approval of a plan.
 pub const TOOL: &str = "tool";
 pub const OPTIONS: &str = "options";
 pub const PLAN: &str = "plan";
-/// The kind of a question that can only be answered at the terminal, and the source of such an answer.
+
+/// The kind of a question that can only be answered in the coding agent's terminal. It is also the value of [`Answer::through`]
+/// for an answer that was given there.
 pub const TERMINAL: &str = "terminal";
-/// The source of an answer that a policy gave.
+/// The value of [`Answer::through`] for an answer that a policy gave.
 pub const POLICY: &str = "policy";
-/// Reasons for which a question is closed without an answer.
+
+// The reasons for closing a question without an answer. "The program" is the coding agent.
 pub(crate) const WITHDRAWN: &str = "the program took it back, or it was dismissed at the terminal";
 pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
 
-/// What a program asks.
+/// What a coding agent asks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct QuestionContent {
     /// [`TOOL`], [`OPTIONS`], [`PLAN`] or [`TERMINAL`].
     pub kind: String,
-    /// The name of the tool that the program wants to use, if any.
+    /// The name of the tool that the coding agent wants to use, if any.
     pub tool: String,
     pub text: String,
     /// Whether the text was truncated; the host has all of it.
     pub truncated: bool,
     pub choices: Vec<String>,
-    /// Whether the program's own screen does not show the question.
+    /// True if the question does not appear in the coding agent's terminal.
     pub hidden: bool,
 }
 
@@ -80,13 +89,15 @@ pub struct Answer {
     pub at: Millis,
 }
 
+/// Why and when a question was closed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Closed {
-    /// Why the question was closed without an answer taking effect; empty if the program has confirmed the answer.
+    /// Why the question was closed without an answer taking effect; empty if the coding agent has confirmed the answer.
     pub because: String,
     pub at: Millis,
 }
 
+/// A question's row in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct QuestionRecord {
     pub id: String,
@@ -105,31 +116,32 @@ pub struct QuestionRecord {
 }
 
 impl QuestionContent {
-    /// A copy that fits in a row and is safe to print, whatever the host has sent.
+    /// Returns a copy that is within the size limits above and is safe to print, whatever the host has sent.
     #[must_use]
-    pub fn bounded(&self) -> Self {
-        let text = visible(&self.text);
+    pub fn sanitized(&self) -> Self {
+        let text = escape_invisible(&self.text);
         let kind = [TOOL, PLAN, TERMINAL].into_iter().find(|kind| *kind == self.kind).unwrap_or(OPTIONS);
-        let label = |text: &String| truncate_to(&visible(text).replace(['\n', '\t'], " "), LABEL_BYTES_MAX);
+        let to_label =
+            |text: &String| truncate_to(&escape_invisible(text).replace(['\n', '\t'], " "), LABEL_BYTES_MAX);
         Self {
             kind: kind.into(),
-            tool: label(&self.tool),
+            tool: to_label(&self.tool),
             truncated: self.truncated || text.len() > QUESTION_BYTES_MAX,
             text: truncate_to(&text, QUESTION_BYTES_MAX),
-            choices: self.choices.iter().take(CHOICES_MAX).map(label).collect(),
+            choices: self.choices.iter().take(CHOICES_MAX).map(to_label).collect(),
             hidden: self.hidden,
         }
     }
 }
 
 impl QuestionRecord {
-    /// Whether it can be answered.
+    /// Whether the question can still be answered.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         self.answer.is_none() && self.closed.is_none()
     }
 
-    /// The state as users see it. `sent` means that there is an answer, but the program has not confirmed it yet.
+    /// The question's state as users see it. "sent" means that there is an answer, but the coding agent has not confirmed it yet.
     #[must_use]
     pub fn state(&self) -> &'static str {
         match (&self.closed, &self.answer) {
@@ -142,7 +154,7 @@ impl QuestionRecord {
 
     /// Describes the question's state for a message, for example "is open" or "was answered at the terminal".
     #[must_use]
-    pub fn outcome(&self) -> String {
+    pub fn describe_state(&self) -> String {
         match (&self.closed, &self.answer) {
             (Some(Closed { because, .. }), _) if !because.is_empty() => format!("is closed: {because}"),
             (_, None) => "is open".into(),
@@ -164,79 +176,81 @@ impl QuestionRecord {
     }
 }
 
-/// Derives a question's id, so that every attempt to open it gets the same one. `key` is the host's name for the question.
+/// Derives a question's id. The id is deterministic, so a host that reports the same question twice gets the same id.
+/// `host_local_id` is the id by which the host knows the question.
 #[must_use]
-pub fn question_id(session: Uuid, epoch: Epoch, key: &str) -> String {
-    canonical::hash(&(session, epoch, key))[..5].iter().map(|byte| format!("{byte:02x}")).collect()
+pub fn question_id(session: Uuid, epoch: Epoch, host_local_id: &str) -> String {
+    canonical::hash(&(session, epoch, host_local_id))[..5].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Escapes control characters and characters that cannot be seen: people must see everything that they allow.
+/// Escapes control characters and invisible characters, so that a person who approves a request sees all of its text.
 #[must_use]
-pub fn visible(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+pub fn escape_invisible(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
-            '\n' | '\t' => shown.push(c),
-            _ if c.is_control() => drop(write!(shown, "\\x{:02x}", u32::from(c))),
-            _ if is_invisible(c) => shown.extend(c.escape_unicode()),
-            _ => shown.push(c),
+            '\n' | '\t' => escaped.push(c),
+            _ if c.is_control() => drop(write!(escaped, "\\x{:02x}", u32::from(c))),
+            _ if is_invisible(c) => escaped.extend(c.escape_unicode()),
+            _ => escaped.push(c),
         }
     }
-    shown
+    escaped
 }
 
-/// Characters without width, line separators, direction marks, Hangul fillers and tag characters. The command line has the same list
-/// in `cli/src/term/visible.rs`, because it does not link this crate.
+/// Whether `c` is a character without width, a line separator, a direction mark, a Hangul filler or a tag character. The
+/// command-line client does not link this crate, so it has a copy of this list in `cli/src/term/visible.rs`.
 fn is_invisible(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{180e}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}')
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
         || matches!(c, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}' | '\u{e0000}'..='\u{e01ef}')
 }
 
-pub(crate) fn truncate_to(text: &str, bytes: usize) -> String {
-    text[..text.floor_char_boundary(bytes)].to_owned()
+pub(crate) fn truncate_to(text: &str, bytes_max: usize) -> String {
+    text[..text.floor_char_boundary(bytes_max)].to_owned()
 }
 
 /// Finds a question by id or unique id prefix.
 ///
 /// # Errors
 /// No question matches, or several do.
-pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a QuestionRecord, Rejected> {
-    let text = text.to_ascii_lowercase();
+pub fn resolve_question<'a>(state: &'a State, prefix: &str) -> Result<&'a QuestionRecord, Rejected> {
+    let prefix = prefix.to_ascii_lowercase();
+    // `questions_from` returns the questions in the order of their ids, starting at `prefix`.
     let mut matching =
-        state.questions_from(&text).take_while(|row| !text.is_empty() && row.id.starts_with(&text));
+        state.questions_from(&prefix).take_while(|row| !prefix.is_empty() && row.id.starts_with(&prefix));
     match (matching.next(), matching.next()) {
         (Some(only), None) => Ok(only),
         (Some(_), Some(_)) => {
-            let message = format!("several questions begin with {text}");
+            let message = format!("several questions begin with {prefix}");
             Err(Rejected::bad_argument("question", message, "type more of the id"))
         }
-        (None, _) => Err(not_found(&text)),
+        (None, _) => Err(question_not_found_error(&prefix)),
     }
 }
 
-pub(crate) fn not_found(id: &str) -> Rejected {
+pub(crate) fn question_not_found_error(id: &str) -> Rejected {
     let message = format!("there is no question {:?}, or it was closed long ago", truncate_text(id));
     Rejected::new(Code::QuestionNotFound, message, "`stratavore inbox` lists the open ones")
 }
 
-/// Closes a question, and drops the oldest closed one if too many are kept. `because` is empty if the answer took effect.
-pub(crate) fn close_question(tx: &mut Tx<'_>, question: QuestionRecord, because: &str) {
+/// Closes a question, and deletes the oldest closed question if there are too many. `reason` is empty if the answer took effect.
+pub(crate) fn close_question(tx: &mut Tx<'_>, question: QuestionRecord, reason: &str) {
     let through = question.answer.as_ref().map_or("", |answer| &answer.through);
-    let detail = if because.is_empty() { format!("answered through {through}") } else { because.to_owned() };
-    tx.question_event(EventKind::QuestionClosed, &question, &detail);
-    let closed = Some(Closed { because: because.into(), at: tx.now() });
+    let detail = if reason.is_empty() { format!("answered through {through}") } else { reason.to_owned() };
+    tx.emit_question_event(EventKind::QuestionClosed, &question, &detail);
+    let closed = Some(Closed { because: reason.into(), at: tx.now() });
     tx.put(QuestionRecord { closed, ..question }.into());
-    if let Some(oldest) = tx.state().surplus_question().map(str::to_owned) {
+    if let Some(oldest) = tx.state().closed_question_to_delete().map(str::to_owned) {
         tx.remove(RowKey::Question(oldest));
     }
 }
 
-/// Closes the questions of this runner's earlier epochs, or of the epoch that has just ended.
-pub(crate) fn close_with_epoch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
+/// Closes those questions of this runner whose epoch has ended.
+pub(crate) fn close_questions_of_ended_epochs(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let outdated: Vec<_> = tx
         .state()
-        .questions_of(runner.id)
+        .pending_questions_of(runner.id)
         .filter(|row| !row.belongs_to_live_epoch(runner))
         .cloned()
         .collect();
@@ -244,7 +258,7 @@ pub(crate) fn close_with_epoch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
 }
 
 /// Removes a project's questions and policies, so that a later project of the same name does not inherit them.
-pub(crate) fn forget_project(tx: &mut Tx<'_>, project: &ProjectName) {
+pub(crate) fn remove_questions_and_policies_of(tx: &mut Tx<'_>, project: &ProjectName) {
     let questions = tx.state().questions().filter(|row| row.project == *project);
     let policies = tx.state().policies().filter(|row| row.project.as_ref() == Some(project));
     let rows: Vec<_> = questions

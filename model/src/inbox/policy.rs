@@ -1,5 +1,6 @@
-//! Policies: rules that allow or deny an agent program's request to use a tool, without asking a person. The `OpenQuestion` command
-//! consults them.
+//! Policies answer a coding agent's request to use a tool, so that no person has to. Such a request is one kind of *question*
+//! that a coding agent can ask. A policy either allows or denies the request. The `OpenQuestion` command, which records a new
+//! question, consults the policies.
 //!
 //! A policy's pattern is matched against the request's subject, which is the command, path or URL that the tool would use.
 
@@ -14,90 +15,99 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// The most policies in a cluster. It is limited because every request is compared with all of them.
+/// The maximum number of policies in a cluster. There is a limit because every request is compared with every policy.
 pub const POLICIES_MAX: usize = 1000;
 
 /// One policy, as a row of the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PolicyRecord {
     pub id: String,
-    /// The project that it applies to. `None` means every project in which its author may answer questions.
+    /// The project that the policy applies to. `None` means every project in which the policy's author is allowed to answer
+    /// questions.
     pub project: Option<ProjectName>,
     /// The tool's name, such as `Bash`. Case is ignored.
     pub tool: String,
     /// The pattern for the subject. An empty one matches every use of the tool.
     pub pattern: String,
-    /// Whether it allows the request; otherwise it denies it.
+    /// True if the policy allows matching requests, false if it denies them.
     pub allows: bool,
     pub created_by: Actor,
     pub created_at: Millis,
 }
 
 impl PolicyRecord {
-    /// Whether the policy's author currently may answer questions in `project`, or in all projects if it is `None`.
+    /// Whether the policy's author is currently allowed to answer questions in `project`, or in all projects if `project` is
+    /// `None`.
     #[must_use]
-    pub fn has_authority(&self, state: &State, project: Option<&ProjectName>) -> bool {
+    pub fn is_author_allowed_to_answer(&self, state: &State, project: Option<&ProjectName>) -> bool {
         Roles::of(state, &self.created_by).has(UserRole::Developer, project)
     }
 
-    fn covers(&self, subject: &str) -> bool {
+    fn matches_subject(&self, subject: &str) -> bool {
         self.pattern.is_empty()
-            || if self.allows { allows(&self.pattern, subject) } else { denies(&self.pattern, subject) }
+            || if self.allows {
+                allow_pattern_matches(&self.pattern, subject)
+            } else {
+                deny_pattern_matches(&self.pattern, subject)
+            }
     }
 }
 
-/// The policy that answers a question; those that deny take precedence. `is_complete` is false if the subject was truncated, and then only
-/// a denial applies.
+/// Returns the policy that answers `question`. Denying policies take precedence over allowing ones. `is_complete` is false if the
+/// subject was truncated; then only denying policies apply.
 pub(crate) fn matching_policy<'a>(
     state: &'a State,
     question: &QuestionRecord,
     subject: &str,
     is_complete: bool,
 ) -> Option<&'a PolicyRecord> {
-    let applies = |rule: &&PolicyRecord| {
+    let applies = |policy: &&PolicyRecord| {
         question.asked.kind == TOOL
-            && rule.project.as_ref().is_none_or(|project| *project == question.project)
-            && rule.tool.eq_ignore_ascii_case(&question.asked.tool)
-            && (is_complete || !rule.allows)
-            && rule.has_authority(state, Some(&question.project))
-            && rule.covers(subject)
+            && policy.project.as_ref().is_none_or(|project| *project == question.project)
+            && policy.tool.eq_ignore_ascii_case(&question.asked.tool)
+            && (is_complete || !policy.allows)
+            && policy.is_author_allowed_to_answer(state, Some(&question.project))
+            && policy.matches_subject(subject)
     };
-    state.policies().filter(applies).min_by_key(|rule| (rule.allows, rule.created_at))
+    // `false` sorts first, so a denying policy wins. Among policies of the same kind, the oldest wins.
+    state.policies().filter(applies).min_by_key(|policy| (policy.allows, policy.created_at))
 }
 
-pub(crate) fn remove_policies_of(tx: &mut Tx<'_>, person: &Actor) {
-    let theirs = tx.state().policies().filter(|rule| rule.created_by == *person);
-    let keys: Vec<_> = theirs.map(|rule| RowKey::Policy(rule.id.clone())).collect();
+pub(crate) fn remove_policies_created_by(tx: &mut Tx<'_>, person: &Actor) {
+    let authored = tx.state().policies().filter(|policy| policy.created_by == *person);
+    let keys: Vec<_> = authored.map(|policy| RowKey::Policy(policy.id.clone())).collect();
     keys.into_iter().for_each(|key| tx.remove(key));
 }
 
-/// Characters with which a shell begins another command, redirects or expands.
+/// Whether a shell could treat `c` as an operator: a character that separates commands, redirects input or output, or starts an
+/// expansion.
 fn is_operator(c: char) -> bool {
     c.is_control() || ";&|<>$`(){}".contains(c)
 }
 
-/// Whether an allowing pattern matches. `*` never matches a shell operator or `..`, so it cannot allow a second command or a path outside a
-/// directory.
-fn allows(pattern: &str, subject: &str) -> bool {
-    let operators = |text: &str| text.chars().filter(|c| is_operator(*c)).count();
+/// Whether the pattern of an allowing policy matches. Here `*` never matches a shell operator or `..`, so a `*` cannot allow a
+/// second command or a path outside a directory.
+fn allow_pattern_matches(pattern: &str, subject: &str) -> bool {
+    let count_operators = |text: &str| text.chars().filter(|c| is_operator(*c)).count();
     // Counts `..` components. Quotes and backslashes are removed first, because a shell would remove them too.
-    let parent_steps = |text: &str| {
+    let count_parent_dirs = |text: &str| {
         let plain = text.replace(['\'', '"', '\\'], "");
         plain.split(['/', ' ', '=']).filter(|part| *part == "..").count()
     };
-    // If the subject has no more of either than the pattern, no `*` can have matched one.
-    operators(pattern) == operators(subject)
-        && parent_steps(pattern) >= parent_steps(subject)
-        && matches(pattern, subject)
+    // An operator or `..` that a `*` has matched would make the count in the subject higher than the count in the pattern.
+    count_operators(pattern) == count_operators(subject)
+        && count_parent_dirs(pattern) >= count_parent_dirs(subject)
+        && glob_matches(pattern, subject)
 }
 
-/// Whether a denying pattern matches the whole subject or any one of the commands in it.
-fn denies(pattern: &str, subject: &str) -> bool {
-    matches(pattern, subject) || subject.split(is_operator).any(|part| matches(pattern, part.trim()))
+/// Whether the pattern of a denying policy matches the whole subject, or any one of the shell commands in the subject.
+fn deny_pattern_matches(pattern: &str, subject: &str) -> bool {
+    glob_matches(pattern, subject)
+        || subject.split(is_operator).any(|part| glob_matches(pattern, part.trim()))
 }
 
 /// Glob matching in which `*` stands for any text.
-fn matches(pattern: &str, text: &str) -> bool {
+fn glob_matches(pattern: &str, text: &str) -> bool {
     let mut pieces = pattern.split('*');
     let Some(rest) = text.strip_prefix(pieces.next().unwrap_or("")) else { return false };
     let Some(last) = pieces.next_back() else { return rest.is_empty() };
@@ -110,31 +120,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_allows_arguments_and_no_further_command() {
-        for fine in ["git status", "git status -s", "git status 'a b'"] {
-            assert!(allows("git status*", fine), "{fine}");
+    fn a_star_allows_arguments_but_not_a_second_command() {
+        for command in ["git status", "git status -s", "git status 'a b'"] {
+            assert!(allow_pattern_matches("git status*", command), "{command}");
         }
-        for more in
+        for suffix in
             ["; rm -rf x", " && rm x", " | sh", "\nrm x", " $(rm x)", " `rm x`", " >x", " & rm x", " <(rm x)"]
         {
-            assert!(!allows("git status*", &format!("git status{more}")), "{more}");
+            assert!(!allow_pattern_matches("git status*", &format!("git status{suffix}")), "{suffix}");
         }
-        assert!(!allows("git status*", "X=1 git status") && !allows("git status", "git status -s"));
         assert!(
-            allows("make * | tail", "make test | tail") && !allows("make * | tail", "make a | sh | tail")
+            !allow_pattern_matches("git status*", "X=1 git status")
+                && !allow_pattern_matches("git status", "git status -s")
         );
-        assert!(!allows("ab*ba", "aba"));
+        assert!(
+            allow_pattern_matches("make * | tail", "make test | tail")
+                && !allow_pattern_matches("make * | tail", "make a | sh | tail")
+        );
+        assert!(!allow_pattern_matches("ab*ba", "aba"));
     }
 
     #[test]
-    fn a_star_does_not_lead_out_of_a_directory() {
-        assert!(allows("/srv/docs/*", "/srv/docs/a/b..md"));
-        assert!(!allows("/srv/docs/*", "/srv/docs/../key") && !allows("cat docs/*", "cat docs/.'.'/key"));
+    fn a_star_does_not_allow_a_path_outside_the_directory() {
+        assert!(allow_pattern_matches("/srv/docs/*", "/srv/docs/a/b..md"));
+        assert!(
+            !allow_pattern_matches("/srv/docs/*", "/srv/docs/../key")
+                && !allow_pattern_matches("cat docs/*", "cat docs/.'.'/key")
+        );
     }
 
     #[test]
-    fn a_denial_finds_its_command_among_others() {
-        assert!(denies("git push*", "make && git push -f") && denies("git push*", "echo $(git push)"));
-        assert!(!denies("git push*", "git pull"));
+    fn a_deny_pattern_matches_one_command_among_several() {
+        assert!(
+            deny_pattern_matches("git push*", "make && git push -f")
+                && deny_pattern_matches("git push*", "echo $(git push)")
+        );
+        assert!(!deny_pattern_matches("git push*", "git pull"));
     }
 }

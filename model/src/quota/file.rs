@@ -1,6 +1,9 @@
-//! The limits that a launch brings along: `--token-limit`, and those in the project's `.stratavore.yaml`, here called "the file". The
-//! launch command validates them here, and turns the token limits into budgets. Tokens are those of a language model. A budget's scope
-//! names whose spending it counts, such as `global` or `project:NAME`.
+//! Validates the limits that come with a launch, and turns the token limits among them into budgets. A *launch* is the request to
+//! start a *runner*, which is one command that the cluster runs. The limits come from `--token-limit` and from the project's
+//! `.stratavore.yaml`, here called "the file".
+//!
+//! *Tokens* are a language model's units of text. A *budget* limits spending, and its *scope* says whose spending it counts, such
+//! as `global` or `project:NAME`. A *session* is one conversation of a coding agent, such as Claude Code.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -17,9 +20,10 @@ use crate::tx::Tx;
 
 const TEXT_BYTES_MAX: usize = 256;
 
-/// The content of `.stratavore.yaml` at a launch. A 0 or an empty text means that the value is not set.
+/// The content of `.stratavore.yaml` at the time of a launch. Zero or an empty string means that the value is not set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct ProjectFile {
+    /// Limits on the number of runners, and on their CPU and memory.
     pub quotas: Quotas,
     /// The setting `max_tokens_per_day`.
     pub tokens_per_day: u64,
@@ -30,118 +34,134 @@ pub struct ProjectFile {
     pub max_tokens: u64,
 }
 
-/// The scope of the budget for a project's sessions that were launched with `max_tokens_per_day` in the file.
+/// Returns the scope of the file's budget. A session of `project` counts against that budget if the file had a
+/// `max_tokens_per_day` limit when the session was launched.
 #[must_use]
 pub fn file_scope(project: &str) -> String {
     format!("file:{project}")
 }
 
 impl RunnerSpec {
-    /// Whether the runner runs an agent program, such as Claude Code. Only then are its tokens counted.
+    /// Whether the runner runs a coding agent, such as Claude Code. Only then are its tokens counted.
     #[must_use]
-    pub fn has_agent(&self) -> bool {
+    pub fn has_coding_agent(&self) -> bool {
+        // A session can also run a plain command instead of a coding agent. Its `agent` is then "command".
         self.session.as_ref().is_some_and(|session| session.agent != "command")
     }
 
-    /// Whether the file's budget is one of this runner's budgets.
+    /// Whether the runner's spending counts against the file's budget (see [`file_scope`]).
     #[must_use]
     pub fn has_file_budget(&self) -> bool {
         self.file.as_ref().is_some_and(|file| file.tokens_per_day > 0)
     }
 
-    /// Whether `file` was read for this launch, rather than inherited from the session that it forks or resumes.
-    fn has_read_file(&self) -> bool {
+    /// Whether the file was read for this launch. This is false if the session starts in an empty (scratch) directory. It is also
+    /// false if the launch resumes or forks a session, because the launch then inherits that session's copy of the file.
+    fn was_file_read(&self) -> bool {
         self.session.as_ref().is_none_or(|session| {
-            // The origin is what a session is copied from. Its `scope` is its name in the store, which is a UUID if it is a session.
-            let inherits = |scope: &str| session.resumes || scope.parse::<Uuid>().is_ok();
+            // `origin` is what the session is copied from: an uploaded directory or, for a fork, another session.
+            // `origin.scope` is the origin's name, which is a UUID if the origin is a session. It is unrelated to budget scopes.
+            let inherits_file = |origin_name: &str| session.resumes || origin_name.parse::<Uuid>().is_ok();
             session.workspace != Workspace::Scratch
-                && !session.origin.as_ref().is_some_and(|origin| inherits(&origin.scope))
+                && !session.origin.as_ref().is_some_and(|origin| inherits_file(&origin.scope))
         })
     }
 }
 
 /// Validates a launch's token limit and its copy of the file.
-pub(super) fn check(spec: &RunnerSpec) -> Result<(), Rejected> {
-    if spec.token_limit > 0 && !spec.has_agent() {
-        let message = "a token limit needs an agent: the tokens of a plain command are not counted";
+pub(super) fn check_token_limit_and_file(spec: &RunnerSpec) -> Result<(), Rejected> {
+    if spec.token_limit > 0 && !spec.has_coding_agent() {
+        let message = "a token limit needs an agent, such as Claude Code: the tokens of a plain command are not counted";
         return Err(Rejected::bad_argument("spec.token_limit", message, "launch claude or codex"));
     }
     if spec.token_limit.max(spec.file.as_ref().map_or(0, |file| file.tokens_per_day)) > AMOUNT_MAX {
         let message = format!("a limit can be at most {AMOUNT_MAX} tokens");
-        return Err(Rejected::bad_argument("spec.token_limit", message, "for no limit leave it out"));
+        return Err(Rejected::bad_argument(
+            "spec.token_limit",
+            message,
+            "if you want no limit, leave it out",
+        ));
     }
     let Some(file) = &spec.file else { return Ok(()) };
-    let bad_file = |why: &str| {
-        Rejected::bad_argument("spec.file", format!(".stratavore.yaml: {why}"), "correct that file")
+    let bad_file = |reason: &str| {
+        Rejected::bad_argument("spec.file", format!(".stratavore.yaml: {reason}"), "correct that file")
     };
-    let is_line = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
-    if !is_line(&file.description) || !is_line(&file.model) {
-        let why = format!("description and model must each be one line of at most {TEXT_BYTES_MAX} bytes");
-        return Err(bad_file(&why));
+    let is_short_line = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
+    if !is_short_line(&file.description) || !is_short_line(&file.model) {
+        let reason = format!("description and model must each be one line of at most {TEXT_BYTES_MAX} bytes");
+        return Err(bad_file(&reason));
     }
     Resource::ALL
         .into_iter()
-        .try_for_each(|resource| check_amount(resource, file.quotas.of(resource)))
-        .map_err(|refused| bad_file(&refused.message))
+        .try_for_each(|resource| check_amount(resource, file.quotas.limit_for(resource)))
+        .map_err(|rejection| bad_file(&rejection.message))
 }
 
-/// Creates the budgets that a new runner asks for, and stores the runner's copy of the file in the project's row.
+/// Creates or updates the budgets that a new runner asks for. If the file was read from the project's own directory, this also
+/// saves the file's content in the project's record.
 pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
-    let (spec, has_read_file) = (&*runner.spec, runner.spec.has_read_file());
+    let (spec, was_file_read) = (&*runner.spec, runner.spec.was_file_read());
     if let Some(project) = tx.state().project(&runner.project)
         && project.file != spec.file
         && project.path == spec.workdir
-        && has_read_file
+        && was_file_read
     {
         tx.put(ProjectRecord { file: spec.file.clone(), ..project.clone() }.into());
     }
-    let Some(session) = spec.session.as_ref().filter(|_| spec.has_agent()) else { return };
+    let Some(session) = spec.session.as_ref().filter(|_| spec.has_coding_agent()) else { return };
     if spec.token_limit > 0 && !session.resumes {
+        // `--token-limit` gives a new session one budget for its whole life. The session is stopped when that is used up.
         let budget = Budget {
             scope: format!("session:{}", session.id),
             period: Period::Total,
             action: Action::Stop,
             window: Window::TOTAL,
-            ..new_budget(tx, runner, spec.token_limit)
+            // The remaining fields are the same as in the file's budget.
+            ..new_file_budget(tx, runner, spec.token_limit)
         };
-        put(tx, budget);
+        store_budget(tx, budget);
     }
     if let Some(amount) = spec.file.as_ref().map(|file| file.tokens_per_day).filter(|amount| *amount > 0) {
-        let new = new_budget(tx, runner, amount);
-        let before = budgets(tx.state(), Some(&new.scope)).find(|old| old.key() == new.key()).cloned();
-        match before {
-            None => put(tx, new),
-            Some(before) if has_read_file && before.amount != amount => {
-                // `warned` is the highest percentage that was warned of. A raised limit starts its warnings again.
-                let warned = if before.amount > amount { before.warned } else { 0 };
-                put(tx, Budget { amount, warned, wanted: 0, ..before });
+        let new = new_file_budget(tx, runner, amount);
+        let existing = budgets(tx.state(), Some(&new.scope)).find(|old| old.key() == new.key()).cloned();
+        match existing {
+            None => store_budget(tx, new),
+            Some(existing) if was_file_read && existing.amount != amount => {
+                // `warned` is the highest percentage of the limit for which a warning was issued. Raising the limit restarts the
+                // warnings. `wanted` is the cost of the largest model request that has had to wait for this budget.
+                let warned = if existing.amount > amount { existing.warned } else { 0 };
+                store_budget(tx, Budget { amount, warned, wanted: 0, ..existing });
             }
             Some(_) => {}
         }
     }
 }
 
-/// A new daily budget for the file's token limit. This crate has no calendar, so the budget begins with an expired period, which the leader
-/// then replaces by the current day.
-fn new_budget(tx: &Tx<'_>, runner: &RunnerRecord, amount: u64) -> Budget {
+/// Returns a new daily budget for the file's token limit.
+///
+/// A budget's *window* is the time span whose spending it currently counts. This crate cannot compute calendar days, so the
+/// budget begins with a window that has already ended. The Raft leader then replaces that window with the current day.
+fn new_file_budget(tx: &Tx<'_>, runner: &RunnerRecord, amount: u64) -> Budget {
     Budget {
         scope: file_scope(runner.project.as_str()),
         period: Period::Daily,
         unit: Unit::Tokens,
         amount,
+        // Sessions are paused when the budget is used up.
         action: Action::Park,
         time_zone: time_zone_of(tx.state(), &runner.project).to_owned(),
         window: Window { since: tx.now().minus(DAY_MS), until: tx.now() },
-        // The log position of this entry.
+        // The position in the Raft log at which the window was opened. `epoch()` returns the position of the current entry.
         opened: tx.epoch(),
         spent: 0,
+        // The hosts that run the sessions are granted parts of a budget in advance. No part has been granted yet.
         granted: 0,
         wanted: 0,
         warned: 0,
     }
 }
 
-fn put(tx: &mut Tx<'_>, budget: Budget) {
-    Budget::event(&budget.scope, tx, EventKind::BudgetSet, &budget.to_string());
+fn store_budget(tx: &mut Tx<'_>, budget: Budget) {
+    Budget::emit_event(&budget.scope, tx, EventKind::BudgetSet, &budget.to_string());
     tx.put(Spending::Budget(budget).into());
 }

@@ -17,7 +17,7 @@ const AMPLE: u32 = 9;
 fn set_memory(lab: &mut Lab, project: Option<&str>, mib: u64) {
     let project = project.map(|name| name.parse().unwrap());
     let set = SetResourceQuotas { project, memory_bytes: Some(mib * MIB), ..Default::default() };
-    lab.user(Command::SetResourceQuotas(set)).unwrap();
+    lab.apply_as_admin(Command::SetResourceQuotas(set)).unwrap();
 }
 
 /// Launches `count` runners in the project "web", after `change` has adjusted their spec.
@@ -29,7 +29,7 @@ fn launch(
     let mut launch = lab.launch_command("web", count);
     change(&mut launch.spec);
     let ids = launch.ids.clone();
-    lab.user(Command::Launch(launch)).map(|_| ids)
+    lab.apply_as_admin(Command::Launch(launch)).map(|_| ids)
 }
 
 /// A project's settings file with these quotas for runners and memory. 0 means not set.
@@ -39,7 +39,7 @@ fn file(runners: u64, mib: u64) -> Option<Box<ProjectFile>> {
 }
 
 #[test]
-fn a_share_is_an_equal_part_that_the_file_can_only_lower() {
+fn a_share_is_an_equal_part_of_the_quota_and_the_project_file_can_only_lower_it() {
     // The amounts are in MiB: the project's quota, the cluster's quota, the project's file, and the expected share.
     for (project, global, project_file, expected) in [
         (0, 0, None, 0),
@@ -60,7 +60,7 @@ fn a_share_is_an_equal_part_that_the_file_can_only_lower() {
         set_memory(&mut lab, Some("web"), project);
         set_memory(&mut lab, None, global);
         let spec = RunnerSpec { file: project_file, ..Default::default() };
-        let share = share(&lab.state, &lab.project("web").name, &spec);
+        let share = share_for(&lab.state, &lab.project("web").name, &spec);
         assert_eq!(
             share,
             Share { cpu_milli: 0, memory_bytes: expected * MIB },
@@ -72,7 +72,7 @@ fn a_share_is_an_equal_part_that_the_file_can_only_lower() {
 #[test]
 fn a_new_quota_also_applies_to_runners_that_were_already_waiting() {
     let mut lab = Lab::new();
-    let host = lab.host("a", AMPLE);
+    let host = lab.add_connected_host("a", AMPLE);
     lab.create_project("web", AMPLE).unwrap();
     let runners = lab.launch("web", 3);
     set_memory(&mut lab, None, 4096);
@@ -91,7 +91,7 @@ fn a_new_quota_also_applies_to_runners_that_were_already_waiting() {
 #[test]
 fn oversized_launches_are_refused_and_no_queue_counts_queued_runners() {
     let mut lab = Lab::new();
-    lab.host("a", AMPLE);
+    lab.add_connected_host("a", AMPLE);
     lab.create_project("web", AMPLE).unwrap();
     set_memory(&mut lab, Some("web"), 100);
     let large = launch(&mut lab, 1, |spec| spec.memory_bytes = 101 * MIB).unwrap_err();
@@ -103,6 +103,6 @@ fn oversized_launches_are_refused_and_no_queue_counts_queued_runners() {
     assert_eq!(reasons, ["", "", QUOTA_REACHED]);
     let mut no_queue_launch = lab.launch_command("web", 1);
     (no_queue_launch.spec.memory_bytes, no_queue_launch.no_queue) = (40 * MIB, true);
-    let refused = lab.user(Command::Launch(no_queue_launch)).unwrap_err();
+    let refused = lab.apply_as_admin(Command::Launch(no_queue_launch)).unwrap_err();
     assert!(refused.message.contains("80 MiB in use and 40 MiB more needed"), "{refused:?}");
 }

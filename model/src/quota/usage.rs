@@ -1,13 +1,14 @@
-//! Whether more runners fit the quotas on runners, CPU and memory. The scheduler's planning, its explanations and the final check of a
-//! placement all use this code, so they cannot disagree.
+//! Checks whether more runners (commands that the cluster runs) fit within the quotas on the number of runners, CPU and memory.
+//! The scheduler uses this code to plan which runners to place on hosts, and to explain why a runner is waiting. The final check
+//! before a runner is placed uses it too, so the three cannot disagree.
 //!
-//! Arrays of three amounts are indexed by [`Resource`]. A runner counts as the CPU and memory that it requested, but at least as a
-//! default amount, its share.
+//! Arrays of three amounts are indexed by [`Resource`]. A runner uses as much quota as the CPU and memory that it requested. If
+//! it requested no CPU or no memory, a default amount, called its *share*, is counted instead.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{ApplicableQuotas, Resource, Scope, share};
+use super::{ApplicableQuotas, Resource, Scope, share_for};
 use crate::id::ProjectName;
 use crate::runner::RunnerSpec;
 use crate::state::State;
@@ -16,42 +17,46 @@ use crate::state::State;
 #[derive(Debug, Clone)]
 pub struct Usage<'a> {
     state: &'a State,
-    /// What the runners that are about to be placed count as, in total and by project.
+    /// The quota usage of the runners that are about to be placed, over all projects.
     planned: [u128; 3],
     planned_by_project: BTreeMap<&'a ProjectName, [u128; 3]>,
 }
 
 impl<'a> Usage<'a> {
     #[must_use]
-    pub fn of(state: &'a State) -> Self {
+    pub fn from_state(state: &'a State) -> Self {
         Self { state, planned: [0; 3], planned_by_project: BTreeMap::new() }
     }
 
     /// Counts one more runner that is about to be placed.
-    pub fn take(&mut self, project: &'a ProjectName, spec: &RunnerSpec) {
-        let counted = share(self.state, project, spec).counted(spec);
+    pub fn add_runner(&mut self, project: &'a ProjectName, spec: &RunnerSpec) {
+        let amounts = share_for(self.state, project, spec).counted_amounts(spec);
         for sums in [&mut self.planned, self.planned_by_project.entry(project).or_default()] {
-            *sums = std::array::from_fn(|at| sums[at] + counted[at]);
+            *sums = std::array::from_fn(|resource_index| sums[resource_index] + amounts[resource_index]);
         }
     }
 
-    /// A quota that `count` more runners with this spec would exceed. If there are several, a permanent excess is preferred.
+    /// Returns a quota that would be exceeded by `count` more runners with this spec. If there are several such quotas, it
+    /// prefers one that would be exceeded even if all other runners ended.
     #[must_use]
-    pub fn excess(&self, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Option<Excess> {
-        let rules = ApplicableQuotas::of(self.state, project, spec).filter(|_| count > 0)?;
-        let per_runner = rules.share(spec).counted(spec);
-        let exceeded = rules.limits().filter_map(|(scope, resource, limit)| {
-            let at = resource as usize;
+    pub fn exceeded_quota(&self, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Option<Excess> {
+        let quotas = ApplicableQuotas::of(self.state, project, spec).filter(|_| count > 0)?;
+        let per_runner = quotas.share(spec).counted_amounts(spec);
+        let exceeded = quotas.limits().filter_map(|(scope, resource, limit)| {
+            let resource_index = resource as usize;
             let used = match scope {
-                Scope::Global => self.state.quota_use(None)[at] + self.planned[at],
+                Scope::Global => self.state.quota_use(None)[resource_index] + self.planned[resource_index],
+                // A project's quota is set either in the cluster (`Scope::Project`) or in the project's file .stratavore.yaml
+                // (`Scope::File`). Both count all runners of the project.
                 _ => {
-                    self.state.quota_use(Some(project))[at]
-                        + self.planned_by_project.get(project).map_or(0, |planned| planned[at])
+                    self.state.quota_use(Some(project))[resource_index]
+                        + self.planned_by_project.get(project).map_or(0, |planned| planned[resource_index])
                 }
             };
-            let (needed, limit) = (per_runner[at] * count as u128, u128::from(limit));
-            // Runners that need not start together can run one after another, so only one has to fit at a time.
-            let at_once = if spec.together { needed } else { per_runner[at] };
+            let (needed, limit) = (per_runner[resource_index] * count as u128, u128::from(limit));
+            // `together` means that the runners must all start at once. Otherwise they can run one after another, and only one
+            // runner has to fit at a time.
+            let needed_at_once = if spec.together { needed } else { per_runner[resource_index] };
             (used + needed > limit).then(|| Excess {
                 scope,
                 resource,
@@ -59,7 +64,7 @@ impl<'a> Usage<'a> {
                 limit,
                 used,
                 needed,
-                at_once,
+                needed_at_once,
             })
         });
         exceeded.min_by_key(|excess| !excess.is_permanent())
@@ -77,19 +82,19 @@ pub struct Excess {
     /// What all the new runners need together.
     needed: u128,
     /// How much of `needed` has to be free at the same time.
-    at_once: u128,
+    needed_at_once: u128,
 }
 
 impl Excess {
-    /// Whether the runners would exceed the quota even if all others ended.
+    /// Whether the runners would exceed the quota even if all other runners ended.
     #[must_use]
     pub const fn is_permanent(&self) -> bool {
-        self.at_once > self.limit
+        self.needed_at_once > self.limit
     }
 
     /// Names the quota, for messages.
     #[must_use]
-    pub fn quota(&self) -> String {
+    pub fn describe_quota(&self) -> String {
         let name = self.resource.name();
         match self.scope {
             Scope::Project => format!("the quota {name} of project {}", self.project),
@@ -98,28 +103,29 @@ impl Excess {
         }
     }
 
-    /// Says by how much the quota is exceeded, for messages.
+    /// States the limit and the amount needed, for messages.
     #[must_use]
     pub fn cause(&self) -> String {
-        let [limit, used, needed, at_once] =
-            [self.limit, self.used, self.needed, self.at_once].map(|amount| self.resource.show(amount));
+        let [limit, used, needed, needed_at_once] = [self.limit, self.used, self.needed, self.needed_at_once]
+            .map(|amount| self.resource.format_amount(amount));
         if self.is_permanent() {
-            format!("{} is {limit}, and this needs {at_once}", self.quota())
+            format!("{} is {limit}, and this needs {needed_at_once}", self.describe_quota())
         } else {
-            format!("{} is {limit}, with {used} in use and {needed} more needed", self.quota())
+            format!("{} is {limit}, with {used} in use and {needed} more needed", self.describe_quota())
         }
     }
 
-    /// Says what the user can do about it, for messages.
+    /// Says what the user can do about the exceeded quota, for messages.
     #[must_use]
     pub fn remedy(&self) -> String {
-        let (name, less) = (self.resource.name(), if self.is_permanent() { "ask for less, or " } else { "" });
+        let (name, ask_for_less) =
+            (self.resource.name(), if self.is_permanent() { "ask for less, or " } else { "" });
         match self.scope {
             Scope::Project => {
-                format!("{less}raise it with `stratavore quotas set {} {name} N`", self.project)
+                format!("{ask_for_less}raise it with `stratavore quotas set {} {name} N`", self.project)
             }
-            Scope::File => format!("{less}raise it in that file and launch again"),
-            Scope::Global => format!("{less}raise it with `stratavore quotas set --global {name} N`"),
+            Scope::File => format!("{ask_for_less}raise it in that file and launch again"),
+            Scope::Global => format!("{ask_for_less}raise it with `stratavore quotas set --global {name} N`"),
         }
     }
 }

@@ -1,18 +1,19 @@
-//! The states of a runner, and the transitions between them. An epoch is one start of a runner.
+//! The states of a runner, and the transitions between them. A *runner* is one program that the cluster runs on a host. An
+//! *epoch* is one start of a runner; each restart begins a new epoch.
 
 use serde::Serialize;
 
-/// The stored state of a runner's current epoch. Whether the runner is lost (its host is silent) or was asked to stop is stored separately;
-/// [`ShownState`] combines all three.
+/// The stored state of a runner's current epoch. Two more facts are stored separately: whether the runner is *lost* (its host
+/// is silent), and whether it was asked to stop. [`ShownState`] combines the stored state with these two facts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum RunnerState {
-    /// Queued: waits for quota or for a host.
+    /// The runner is queued, because a quota is used up or no host can take it.
     Pending,
-    /// Placed; no report that it runs yet.
+    /// The runner is *placed*, that is, assigned to a host. The host has not yet reported it as running.
     Starting,
     Running,
     Paused,
-    /// The host is stopping it.
+    /// The host is stopping the runner.
     Stopping,
     Terminated,
     Failed,
@@ -30,7 +31,7 @@ impl RunnerState {
         Self::Failed,
     ];
 
-    /// As written in tables and JSON.
+    /// The state's name in command-line output and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -44,8 +45,8 @@ impl RunnerState {
         }
     }
 
-    /// How far the runner has progressed. Within an epoch the rank never falls, so an outdated report can be recognised (rule P15 in
-    /// docs/protocol.md).
+    /// How far the runner has progressed. Within an epoch the rank never falls, so a host's report of a state with a lower rank
+    /// is outdated (rule P15 in docs/protocol.md).
     #[must_use]
     pub const fn rank(self) -> u8 {
         match self {
@@ -57,32 +58,32 @@ impl RunnerState {
         }
     }
 
-    /// Terminated or failed.
+    /// Whether the runner has terminated or failed.
     #[must_use]
     pub const fn is_ended(self) -> bool {
         matches!(self, Self::Terminated | Self::Failed)
     }
 
-    /// On a host and not ended.
+    /// Whether the runner is assigned to a host and has not ended.
     #[must_use]
     pub const fn is_placed(self) -> bool {
         matches!(self, Self::Starting | Self::Running | Self::Paused | Self::Stopping)
     }
 
-    /// The transition table: every way a stored state may change. A restart (ended to pending) begins a new epoch,
-    /// everything else happens within one.
+    /// Whether a stored state is allowed to change to `next`. A restart (from an ended state to `Pending`) begins a new epoch.
+    /// All other transitions happen within one epoch.
     #[must_use]
-    pub const fn may_become(self, next: Self) -> bool {
+    pub const fn can_become(self, next: Self) -> bool {
         match (self, next) {
             // The runner is placed on a host, or killed while it is queued.
             (Self::Pending, Self::Starting | Self::Terminated)
-            // The host's first report about it.
+            // The host's first report about the runner.
             | (Self::Starting, Self::Running | Self::Paused | Self::Stopping)
-            // Pause and resume share a rank.
+            // The runner is paused, resumed or being stopped.
             | (Self::Running, Self::Paused)
             | (Self::Paused, Self::Running)
             | (Self::Running | Self::Paused, Self::Stopping)
-            // Every placed epoch can end at any time.
+            // A placed runner can end at any time.
             | (Self::Starting | Self::Running | Self::Paused | Self::Stopping, Self::Terminated | Self::Failed)
             // Restart: same runner, new epoch.
             | (Self::Terminated | Self::Failed, Self::Pending) => true,
@@ -91,7 +92,7 @@ impl RunnerState {
     }
 }
 
-/// A state as people see it.
+/// A runner's state as it is shown to users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum ShownState {
     Pending,
@@ -117,7 +118,7 @@ impl ShownState {
         Self::Lost,
     ];
 
-    /// As written in tables and JSON.
+    /// The state's name in command-line output and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -153,7 +154,7 @@ mod tests {
     use RunnerState::*;
 
     #[test]
-    fn the_transition_table_is_exactly_this() {
+    fn exactly_the_listed_transitions_are_legal() {
         let legal = [
             (Pending, Starting),
             (Pending, Terminated),
@@ -177,7 +178,7 @@ mod tests {
         ];
         for from in RunnerState::ALL {
             for to in RunnerState::ALL {
-                assert_eq!(from.may_become(to), legal.contains(&(from, to)), "{from:?} -> {to:?}");
+                assert_eq!(from.can_become(to), legal.contains(&(from, to)), "{from:?} -> {to:?}");
             }
         }
     }
@@ -186,7 +187,7 @@ mod tests {
     fn p15_no_legal_step_within_an_epoch_lowers_the_rank() {
         for from in RunnerState::ALL {
             for to in RunnerState::ALL {
-                if from.may_become(to) && to != Pending {
+                if from.can_become(to) && to != Pending {
                     assert!(from.rank() <= to.rank(), "{from:?} -> {to:?}");
                 }
             }

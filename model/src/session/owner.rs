@@ -1,144 +1,169 @@
-//! How a runner becomes the owner of a session, and what the runner's end means for the session. A session has at most one owner: the
-//! runner that currently runs its agent program (rule S1 in docs/protocol.md). The launch, restart and move commands use this module. An
-//! epoch is one start of a runner.
+//! How a runner becomes the owner of a session, and what the runner's end means for the session. The launch, restart and move
+//! commands use this module.
+//!
+//! A *runner* is a process that the cluster runs on a host. A *session* is a conversation of a coding agent, and outlives its
+//! runners. It has at most one *owner*: the runner that currently runs its coding agent (rule S1 in docs/protocol.md).
 
 use std::sync::Arc;
 
 use uuid::Builder;
 
-use super::{SessionRecord, SessionSpec, Summary, Workspace, known_session, of_runner};
+use super::{SessionRecord, SessionSpec, Summary, Workspace, require_session, session_of_runner};
 use crate::canonical;
 use crate::event::EventKind;
-use crate::fit::{Need, misfit};
+use crate::fit::{Need, first_misfit_reason};
 use crate::host::HostRecord;
 use crate::id::ProjectName;
-use crate::lifecycle::{End, HOST_FENCED, HOST_REBOOTED};
+use crate::lifecycle::{EpochEnd, HOST_FENCED, HOST_REBOOTED};
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::tx::Tx;
 
-/// If this many hosts die while running one session within [`LOSSES_MS`], that session may be what kills them.
-const LOSSES_MAX: usize = 3;
-const LOSSES_MS: u64 = 60 * 60 * 1000;
-/// The end reason of a runner whose session is not resumed because of [`LOSSES_MAX`].
+/// If this many hosts die within [`HOST_LOSS_WINDOW_MS`] while running the same session, the session might be what kills them, so
+/// it is not resumed automatically.
+const HOST_LOSSES_LIMIT: usize = 3;
+const HOST_LOSS_WINDOW_MS: u64 = 60 * 60 * 1000;
+/// The reason that is recorded for a runner's end when its session has reached [`HOST_LOSSES_LIMIT`].
 pub(crate) const LOST_THREE_HOSTS: &str = "lost_three_hosts";
-/// The exit code with which a session's runner reports that it could not start the agent program.
-const NOT_STARTED: i32 = 125;
+/// The exit code with which a session's runner reports that it could not start the coding agent.
+const NOT_STARTED_EXIT_CODE: i32 = 125;
 const NAME_BYTES_MAX: usize = 128;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
-/// Checks the session that a launch of `count` runners asks for, and completes `spec`. A resumed session keeps its origin (what it was
-/// copied from) and its parent. An `Auto` workspace becomes a git worktree unless one runner can have the directory to itself.
-pub(crate) fn complete(
+/// Validates the session part of a launch of `count` runners, and completes `spec`. A resumed session keeps its origin (what it
+/// was copied from) and its parent (the runner that requested its launch).
+///
+/// A session with the workspace `Auto` normally works directly in the launch's working directory. It gets its own git worktree
+/// instead if the launch has several runners, if the session is a copy, or if another session is working in that directory.
+pub(crate) fn validate_and_complete_spec(
     state: &State,
     project: &ProjectName,
     spec: &mut RunnerSpec,
     count: usize,
 ) -> Result<(), Rejected> {
     check_requested_host(state, spec)?;
-    let Some(wanted) = spec.session.as_deref_mut() else { return Ok(()) };
-    // The scope is the name under which the origin is stored.
-    let scope = wanted.origin.as_ref().map(|origin| &origin.scope);
-    let longest =
-        [&wanted.agent, &wanted.needs, &wanted.home].into_iter().chain(scope).map(String::len).max();
-    if longest > Some(NAME_BYTES_MAX) || wanted.message.len() > MESSAGE_BYTES_MAX {
-        let message =
-            format!("a name has over {NAME_BYTES_MAX} bytes, or the message over {MESSAGE_BYTES_MAX}");
+    let Some(session_spec) = spec.session.as_deref_mut() else { return Ok(()) };
+    // `scope` is the name under which the origin's data is stored. `agent` names the kind of coding agent, `needs` a feature that
+    // the host must have, and `home` the user's stored settings.
+    let scope = session_spec.origin.as_ref().map(|origin| &origin.scope);
+    let longest_name = [&session_spec.agent, &session_spec.needs, &session_spec.home]
+        .into_iter()
+        .chain(scope)
+        .map(String::len)
+        .max();
+    if longest_name > Some(NAME_BYTES_MAX) || session_spec.message.len() > MESSAGE_BYTES_MAX {
+        let message = format!(
+            "a name is longer than {NAME_BYTES_MAX} bytes, or the message is longer than {MESSAGE_BYTES_MAX} bytes"
+        );
         return Err(Rejected::bad_argument("spec.session", message, "put long text into a file"));
     }
-    if wanted.resumes {
+    if session_spec.resumes {
         if count > 1 {
-            return Err(Rejected::bad_argument("count", "a session has one owner", "fork it for more"));
+            return Err(Rejected::bad_argument(
+                "count",
+                "only one runner can resume a session",
+                "fork the session to run several copies",
+            ));
         }
-        let session = known_session(state, wanted.id)?;
+        let session = require_session(state, session_spec.id)?;
         session.check_no_owner(state)?;
         if session.project != *project {
             let message = format!("session {} belongs to project {}", session.name, session.project);
-            return Err(Rejected::bad_argument("project", message, "resume it there"));
+            return Err(Rejected::bad_argument("project", message, "resume it in that project"));
         }
-        wanted.origin = session.spec.session.as_ref().and_then(|before| before.origin.clone());
+        session_spec.origin = session.spec.session.as_ref().and_then(|previous| previous.origin.clone());
         spec.parent.clone_from(&session.spec.parent);
     }
     let uses_workdir = |session: &SessionRecord| {
         let in_place = |other: &SessionSpec| matches!(other.workspace, Workspace::Auto | Workspace::Path);
         session.spec.workdir == spec.workdir
             && session.spec.session.as_deref().is_some_and(in_place)
-            && session.owner(state).is_some()
+            && session.owning_runner(state).is_some()
     };
-    if wanted.workspace == Workspace::Auto
-        && (count > 1 || wanted.origin.is_some() || state.sessions().any(uses_workdir))
+    if session_spec.workspace == Workspace::Auto
+        && (count > 1 || session_spec.origin.is_some() || state.sessions().any(uses_workdir))
     {
-        wanted.workspace = Workspace::Worktree;
+        session_spec.workspace = Workspace::Worktree;
     }
     Ok(())
 }
 
-/// Checks the host that `resume --host` names. After the launch that host is only a preference, so an unsuitable one would be skipped
-/// without the user noticing.
+/// Checks that the host named by `stratavore resume --host` can take the session. That host is in `spec.host`.
+///
+/// If the session's stored spec names no host, the session can run on any host. The scheduler then treats the requested host only
+/// as a preference, so without this check it could silently choose another host.
 fn check_requested_host(state: &State, spec: &RunnerSpec) -> Result<(), Rejected> {
-    let resumed =
-        spec.session.as_ref().filter(|wanted| wanted.resumes).and_then(|wanted| state.session(wanted.id));
+    let resumed = spec
+        .session
+        .as_ref()
+        .filter(|session_spec| session_spec.resumes)
+        .and_then(|session_spec| state.session(session_spec.id));
     match resumed.filter(|session| session.spec.host.is_empty() && !spec.host.is_empty()) {
-        Some(session) => check_fits(state, session, spec, resolve_host(state, &spec.host)?),
+        Some(session) => check_fits_on_host(state, session, spec, resolve_host(state, &spec.host)?),
         None => Ok(()),
     }
 }
 
 /// Refuses a host that cannot take the session now. A *misfit* is a reason why a runner does not fit on a host.
-pub(crate) fn check_fits(
+pub(crate) fn check_fits_on_host(
     state: &State,
     session: &SessionRecord,
     spec: &RunnerSpec,
     host: &HostRecord,
 ) -> Result<(), Rejected> {
-    let Some(misfit) = misfit(host, &state.host_load(host.id), &Need::of_spec(spec, None)) else {
+    let Some(misfit) = first_misfit_reason(host, &state.host_load(host.id), &Need::of_spec(spec, None))
+    else {
         return Ok(());
     };
     let message = format!("host {} cannot take session {}: {}", host.name, session.name, misfit.as_str());
-    Err(Rejected::new(Code::NoHost, message, "look at `stratavore hosts`, or name another"))
+    Err(Rejected::new(Code::NoHost, message, "run `stratavore hosts` to see the hosts, or name another host"))
 }
 
-/// Turns an exit with [`NOT_STARTED`] into a failed start if the session was resuming automatically. In that case nobody is there to
-/// read the error, and the start may succeed on another host.
-pub(crate) fn detect_failed_start(runner: &RunnerRecord, end: &mut End) {
-    // The agent "command" is a plain command, not a coding agent.
+/// Turns an exit with [`NOT_STARTED_EXIT_CODE`] into a failed start if the session was resuming automatically. In that case
+/// nobody is there to read the error, and a failed start can be retried on another host. `end` describes how the runner's current
+/// start (its *epoch*) has ended.
+pub(crate) fn detect_failed_start(runner: &RunnerRecord, end: &mut EpochEnd) {
+    // A restarted runner resumes its session. The exception is a session whose `agent` is "command": it runs a plain command
+    // instead of a coding agent, and a plain command cannot resume.
     let is_resuming =
         runner.restarts > 0 && runner.spec.session.as_ref().is_some_and(|spec| spec.agent != "command");
     if let Some(exit) = end
         .exit
         .as_mut()
-        .filter(|exit| is_resuming && exit.code == Some(NOT_STARTED) && exit.reason == "exited")
+        .filter(|exit| is_resuming && exit.code == Some(NOT_STARTED_EXIT_CODE) && exit.reason == "exited")
     {
         (end.state, end.reason, exit.reason) =
             (RunnerState::Failed, "start_failed".into(), "start_failed".into());
     }
 }
 
-/// Makes a runner that is being launched the owner of the session that its spec asks for, if any. Creates or updates the
-/// row of that session.
-pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
-    let Some(wanted) = runner.spec.session.as_deref() else { return runner };
-    let before = tx.state().session(wanted.id).filter(|_| wanted.resumes).cloned();
-    // For a new session, `wanted.id` is only a seed. Every node must derive the same id from it.
-    let hash = canonical::hash(&(wanted.id, runner.id));
+/// If the spec of a newly launched runner asks for a session, makes the runner the owner of that session, and creates or updates
+/// the session's record.
+pub(crate) fn take_ownership(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
+    let Some(session_spec) = runner.spec.session.as_deref() else { return runner };
+    let previous = tx.state().session(session_spec.id).filter(|_| session_spec.resumes).cloned();
+    // For a new session, `session_spec.id` is only a seed. The real id is a hash of the seed and the runner's id, so that every
+    // node computes the same id.
+    let hash = canonical::hash(&(session_spec.id, runner.id));
     let new_id = Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid();
-    let id = if wanted.resumes { wanted.id } else { new_id };
-    let kind = if wanted.resumes { EventKind::SessionResumed } else { EventKind::SessionCreated };
+    let id = if session_spec.resumes { session_spec.id } else { new_id };
+    let kind = if session_spec.resumes { EventKind::SessionResumed } else { EventKind::SessionCreated };
     let mut spec = RunnerSpec {
-        session: Some(Box::new(SessionSpec { id, ..wanted.clone() })),
+        session: Some(Box::new(SessionSpec { id, ..session_spec.clone() })),
         ..(*runner.spec).clone()
     };
-    // `resume --host` only chooses the host for this start. A session that was free to run on any host stays so.
+    // `runner.pinned` is the only host on which the runner is allowed to run. If the session was free to run on any host, it
+    // stays free: the host named by `resume --host` is kept only as a preference for this start.
     let requested_host = runner.pinned;
-    if before.as_ref().is_some_and(|before| before.spec.host.is_empty()) {
+    if previous.as_ref().is_some_and(|previous| previous.spec.host.is_empty()) {
         (runner.pinned, spec.host) = (None, String::new());
     }
     runner.spec = Arc::new(spec);
     let now = tx.now();
-    let (created_by, created_at, resume_point, summary) = match before {
-        Some(before) => (before.created_by, before.created_at, before.resume_point, before.summary),
+    let (created_by, created_at, resume_point, summary) = match previous {
+        Some(previous) => (previous.created_by, previous.created_at, previous.resume_point, previous.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
     };
     let session = SessionRecord {
@@ -156,7 +181,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
         losses: Vec::new(),
         deleted: false,
     };
-    tx.session_event(kind, &session);
+    tx.emit_session_event(kind, &session);
     tx.put(session.into());
     runner
 }
@@ -164,27 +189,29 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
 /// Refuses to restart an ended runner whose session has continued without it.
 pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(), Rejected> {
     match &runner.spec.session {
-        // `of_runner` finds the session only if this runner was the last to own it.
-        Some(wanted) if of_runner(state, runner).is_none() => {
-            let message =
-                format!("the session of runner {} has had another runner since, or is gone", runner.id);
-            Err(Rejected::new(Code::SessionOwned, message, format!("stratavore resume {}", wanted.id)))
+        // `session_of_runner` finds the session only if this runner was the last to own it.
+        Some(session_spec) if session_of_runner(state, runner).is_none() => {
+            let message = format!(
+                "the session of runner {} was resumed by another runner, or no longer exists",
+                runner.id
+            );
+            Err(Rejected::new(Code::SessionOwned, message, format!("stratavore resume {}", session_spec.id)))
         }
         _ => Ok(()),
     }
 }
 
-/// Records the end of an epoch in the session's row. Returns false if so many hosts have died while running the session that it must
-/// not resume automatically.
+/// Records in the session that its runner has ended. Returns whether the session is allowed to resume automatically, which it is
+/// not if too many hosts have died while running it.
 pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, reason: &str) -> bool {
-    let Some(mut session) = of_runner(tx.state(), runner).cloned() else { return true };
+    let Some(mut session) = session_of_runner(tx.state(), runner).cloned() else { return true };
     let now = tx.now();
     // A host is fenced when it has been silent for so long that its runners count as dead.
     let host_died = [HOST_FENCED, HOST_REBOOTED].contains(&reason);
-    session.losses.retain(|at| now.since(*at) < LOSSES_MS);
+    session.losses.retain(|at| now.since(*at) < HOST_LOSS_WINDOW_MS);
     session.losses.extend(host_died.then_some(now));
     session.active_at = now;
-    let may_resume = session.losses.len() < LOSSES_MAX;
+    let may_resume = session.losses.len() < HOST_LOSSES_LIMIT;
     if !may_resume {
         session.losses.clear();
     }

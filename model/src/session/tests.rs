@@ -17,7 +17,7 @@ const NEEDS: &str = "program:claude";
 
 /// Adds a host that has the sessions' program.
 fn host(lab: &mut Lab, name: &str) -> HostId {
-    let host = lab.host(name, 10);
+    let host = lab.add_connected_host(name, 10);
     lab.as_host(host, Command::NotePrograms(NotePrograms { host, features: vec![NEEDS.into()] })).unwrap();
     host
 }
@@ -26,7 +26,7 @@ fn two_host_cluster() -> (Lab, HostId, HostId) {
     let mut lab = Lab::new();
     lab.create_project("web", 10).unwrap();
     let (a, b) = (host(&mut lab, "a"), host(&mut lab, "b"));
-    lab.lease_bounded(a).unwrap();
+    lab.confirm_normal_deadlines(a).unwrap();
     (lab, a, b)
 }
 
@@ -41,24 +41,28 @@ fn launch(lab: &mut Lab, resumed: Option<Uuid>) -> Result<(RunnerId, Uuid), Reje
     };
     (launch.spec.session, launch.spec.on_disconnect) = (Some(Box::new(wanted)), OnDisconnect::Stop);
     let runner = launch.ids[0];
-    lab.user(Command::Launch(launch))?;
-    Ok((runner, of_runner(&lab.state, lab.state.runner(runner).unwrap()).unwrap().id))
+    lab.apply_as_admin(Command::Launch(launch))?;
+    Ok((runner, session_of_runner(&lab.state, lab.state.runner(runner).unwrap()).unwrap().id))
 }
 
 /// Makes `host` unreachable, and fences `runner` on it after a wait that is longer than any lease.
 fn fail_host(lab: &mut Lab, host: HostId, runner: RunnerId) {
-    lab.unreachable(host).unwrap();
+    lab.mark_unreachable(host).unwrap();
     lab.fence(host, 1_000_000, &[runner]).unwrap();
 }
 
 /// Proposes `offset` as the resume point of `epoch`.
 fn set_resume_point(lab: &mut Lab, session: Uuid, epoch: Epoch, offset: u64) -> Result<(), Rejected> {
-    lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: Some(Point { epoch: 0, offset }) }))
-        .map(drop)
+    lab.as_node(Command::JoinSession(JoinSession {
+        session,
+        epoch,
+        after: Some(JournalPosition { epoch: 0, offset }),
+    }))
+    .map(drop)
 }
 
 #[test]
-fn s1_a_session_has_one_owner_until_nothing_of_it_is_left() {
+fn s1_a_session_keeps_its_owner_until_that_runner_is_settled() {
     let (mut lab, a, b) = two_host_cluster();
     let (first, session) = launch(&mut lab, None).unwrap();
     let refusal = |lab: &mut Lab| launch(lab, Some(session)).unwrap_err();
@@ -67,13 +71,13 @@ fn s1_a_session_has_one_owner_until_nothing_of_it_is_left() {
     fail_host(&mut lab, a, first);
     assert_eq!(refusal(&mut lab).code, Code::SessionOwned, "between the fence and the next placement");
     lab.assign(first, b).unwrap();
-    lab.unreachable(b).unwrap();
+    lab.mark_unreachable(b).unwrap();
     let force = true;
     lab.kill(&[first], force).unwrap();
     let next = refusal(&mut lab).next;
     assert!(
         ["wait", "fork", "declare-dead"].iter().all(|way| next.contains(way)),
-        "kill --force settles nothing: {next}"
+        "after kill --force the runner may still be alive: {next}"
     );
     lab.fence(b, 1_000_000, &[first]).unwrap();
     let (second, same) = launch(&mut lab, Some(session)).unwrap();
@@ -82,7 +86,11 @@ fn s1_a_session_has_one_owner_until_nothing_of_it_is_left() {
         (session, &lab.state.runner(first).unwrap().name)
     );
     lab.kill(&[second], false).unwrap();
-    assert_eq!(lab.restart(first).unwrap_err().code, Code::SessionOwned, "the old runner is no way in");
+    assert_eq!(
+        lab.restart(first).unwrap_err().code,
+        Code::SessionOwned,
+        "the old runner cannot take the session back"
+    );
 }
 
 #[test]
@@ -111,28 +119,28 @@ fn s2_the_first_resume_point_of_an_epoch_counts_and_an_older_epoch_changes_nothi
 }
 
 #[test]
-fn s3_a_deletion_stays_in_the_state_until_the_store_has_it() {
+fn s3_a_deleted_session_keeps_its_row_until_the_store_records_the_deletion() {
     let (mut lab, ..) = two_host_cluster();
     let (runner, session) = launch(&mut lab, None).unwrap();
     let delete = Command::DeleteSession(DeleteSession { session });
-    assert_eq!(lab.user(delete.clone()).unwrap_err().code, Code::SessionOwned);
+    assert_eq!(lab.apply_as_admin(delete.clone()).unwrap_err().code, Code::SessionOwned);
     lab.kill(&[runner], false).unwrap();
     let drop_row = Command::DropSessions(DropSessions { deleted: vec![session], rested: vec![session] });
-    lab.system(drop_row.clone()).unwrap();
-    lab.user(delete).expect("neither deleted nor old, so it is still there");
+    lab.apply_as_system(drop_row.clone()).unwrap();
+    lab.apply_as_admin(delete).expect("neither deleted nor old, so it is still there");
     assert!(lab.state.session(session).unwrap().deleted);
     assert_eq!(launch(&mut lab, Some(session)).unwrap_err().code, Code::SessionNotFound);
-    lab.system(drop_row).unwrap();
+    lab.apply_as_system(drop_row).unwrap();
     assert!(lab.state.session(session).is_none());
 }
 
 #[test]
-fn a_session_is_not_resumed_after_three_hosts_died_under_it_in_an_hour() {
+fn a_session_is_not_resumed_after_three_host_failures_in_an_hour() {
     for (failure_interval_ms, state) in [(60_000, "failed"), (40 * 60_000, "pending")] {
         let (mut lab, a, b) = two_host_cluster();
         let (runner, session) = launch(&mut lab, None).unwrap();
         for host in [a, b, host(&mut lab, "c")] {
-            lab.pass(failure_interval_ms);
+            lab.advance_clock(failure_interval_ms);
             lab.assign(runner, host).unwrap();
             fail_host(&mut lab, host, runner);
         }
@@ -148,11 +156,13 @@ fn a_second_session_in_a_directory_gets_a_worktree_and_a_host_needs_the_program(
         both.map(|(_, id)| lab.state.session(id).unwrap().spec.session.as_ref().unwrap().workspace);
     assert_eq!(workspaces, [Workspace::Auto, Workspace::Worktree]);
     // The host "bare" lacks the program.
-    let ((runner, session), bare) = (both[0], lab.host("bare", 10));
+    let ((runner, session), bare) = (both[0], lab.add_connected_host("bare", 10));
     assert!(lab.assign(runner, bare).is_err());
     lab.assign(runner, a).unwrap();
     assert_eq!(
-        lab.user(Command::MoveSession(MoveSession { session, host: "bare".into() })).unwrap_err().code,
+        lab.apply_as_admin(Command::MoveSession(MoveSession { session, host: "bare".into() }))
+            .unwrap_err()
+            .code,
         Code::NoHost
     );
 }
@@ -172,7 +182,7 @@ fn a_secret_reaches_only_its_person_or_project_and_appears_in_no_event() {
     }
     let other_user = Actor::User("admin2".parse().unwrap());
     let values = |person: &Actor, project| {
-        secret::variables(&lab.state, person, project).into_values().collect::<String>()
+        secret::variables_for_runner(&lab.state, person, project).into_values().collect::<String>()
     };
     assert_eq!(
         [values(&admin(), &web), values(&other_user, &web), values(&other_user, &other)],

@@ -1,10 +1,16 @@
-//! A budget: a limit on the tokens or dollars that sessions spend in a period. This file has its row and finds the budgets that apply to a
-//! session.
+//! Defines budgets, and finds the budgets that apply to a session. A *session* is one conversation of a coding agent, such as
+//! Claude Code. A *budget* limits the model tokens or dollars that sessions spend in a period. In this file, a *request* is a
+//! coding agent's request to its language model.
 //!
-//! A budget's scope names whose spending it counts, such as `global` or `project:NAME`. Its window is the current period. A grant is a part
-//! of a budget that a host may spend without asking again. A meter is the row with the usage and grants of one epoch (one start) of a
-//! session. A parked session has released its host, and resumes later. An operator can exempt a runner from quotas and budgets. Its `god`
-//! field then holds the reason, and is otherwise empty.
+//! - A budget's *scope* says whose spending it counts, such as `global` or `project:NAME`.
+//! - A budget's *window* is its current period.
+//! - A *grant* is a part of a budget that a host is allowed to spend without asking the cluster again.
+//! - A *meter* is the record of the usage and grants of one start of a session.
+//! - A *runner* is the command that runs a session's coding agent on a host.
+//! - To *park* a session is to stop its runner, and resume the session later.
+//!
+//! An operator can exempt a runner from budgets. The field `RunnerSpec::god` holds the reason for the exemption, and is empty if
+//! there is no exemption.
 
 use std::fmt;
 
@@ -23,16 +29,17 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// The scope of all sessions. The others are `project:NAME`, `file:PROJECT`, `user:NAME` and `session:ID`. The `file:` scope holds
-/// the budget that the project's `.stratavore.yaml` sets.
+/// The scope of all sessions. The others are `project:NAME`, `file:PROJECT`, `user:NAME` and `session:ID`. The `file:` scope
+/// holds the budget that the project's `.stratavore.yaml` sets.
 pub const GLOBAL: &str = "global";
-/// The largest budget: a billion dollars in millionths. All JSON parsers represent this number exactly.
+/// The largest amount that a budget can have. For a dollar budget, which counts millionths of a dollar, this is a billion
+/// dollars. It is small enough that JSON parsers represent every amount exactly.
 pub(crate) const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
 /// The percentages of a budget at which a warning event is emitted.
 const WARNINGS: [u32; 2] = [75, 90];
 
 /// Defines enums whose variants convert to and from fixed words.
-macro_rules! words {
+macro_rules! enums_with_words {
     ($($(#[$doc:meta])* $name:ident { $($variant:ident $word:literal),* })*) => {
         $($(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -46,23 +53,24 @@ macro_rules! words {
 
             #[must_use]
             pub fn parse(word: &str) -> Option<Self> {
-                [$(Self::$variant),*].into_iter().find(|one| one.as_str() == word)
+                [$(Self::$variant),*].into_iter().find(|variant| variant.as_str() == word)
             }
         })*
     };
 }
 
-words! {
+enums_with_words! {
     /// How often a budget resets.
     Period { Hourly "hourly", Daily "daily", Weekly "weekly", Monthly "monthly", Total "total" }
     /// What a budget counts.
     Unit { Tokens "tokens", MicroUsd "micro_usd" }
-    /// What becomes of a request that a budget does not cover.
+    /// What happens when a request costs more than a budget has left.
     Action { Park "park", Stop "stop", Warn "warn" }
 }
 
 impl Unit {
-    pub(super) const fn of(self, cost: Cost) -> u64 {
+    /// Returns `cost` measured in this unit.
+    pub(super) const fn measure(self, cost: Cost) -> u64 {
         match self {
             Self::Tokens => cost.tokens,
             Self::MicroUsd => cost.micro_usd,
@@ -70,7 +78,7 @@ impl Unit {
     }
 }
 
-/// The start and end of one period, as a node has computed them.
+/// The start and end of one period. A node computes them, because this crate does no calendar calculations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Window {
     pub since: Millis,
@@ -87,29 +95,31 @@ impl Window {
     }
 }
 
-/// The row of a budget. A scope has at most one for each period and unit.
+/// A budget as it is stored in the replicated state. A scope has at most one budget for each combination of period and unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Budget {
     pub scope: String,
     pub period: Period,
     pub unit: Unit,
-    /// The limit per period. It is in `unit`, like the other amounts.
+    /// The limit for each period. It is measured in `unit`, as are `spent`, `granted` and `wanted`.
     pub amount: u64,
     pub action: Action,
     pub time_zone: String,
     pub window: Window,
-    /// The position of the log entry that began the window. Grants from before it are invalid.
+    /// The position of the Raft log entry that began the window (the type `Epoch` is a log position). Grants that were issued
+    /// before this entry are invalid.
     pub opened: Epoch,
     pub spent: u64,
-    /// The sum of what is left of its grants.
+    /// The total that hosts have been granted from this budget and have not spent yet.
     pub granted: u64,
-    /// The cost of the largest request that has had to wait for other sessions to return their grants.
+    /// The cost of the largest request that has had to wait because the rest of the budget was granted to other sessions.
     pub wanted: u64,
-    /// The highest percentage that an event has warned of. It is also 100 once a request did not fit in the remainder.
+    /// The highest percentage for which a warning event was emitted in this window. It is set to 100 when the budget is fully
+    /// spent, and also when a request is refused because it costs more than the budget has left.
     pub warned: u32,
 }
 
-/// What a host may spend of one budget without asking again.
+/// How much of one budget a host is allowed to spend without asking again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Allowance {
     pub unit: Unit,
@@ -127,8 +137,9 @@ impl Budget {
         format!("budget\0{}\0{}\0{}", self.scope, self.period.as_str(), self.unit.as_str())
     }
 
-    /// With nothing spent and its grants invalidated, including those of hosts that never came back.
-    pub(crate) fn zeroed(self, opened: Epoch) -> Self {
+    /// Returns this budget with nothing spent. `opened` is the log position of the reset. Changing it invalidates all existing
+    /// grants, including the grants of hosts that have disconnected and will never return them.
+    pub(crate) fn reset_at(self, opened: Epoch) -> Self {
         Self { opened, spent: 0, granted: 0, wanted: 0, warned: 0, ..self }
     }
 
@@ -141,13 +152,13 @@ impl Budget {
         self.unspent().saturating_sub(self.granted)
     }
 
-    /// The amount to keep free for a waiting request: [`Self::wanted`], or 0 if even all unspent funds would not cover it.
-    pub(super) const fn awaited(&self) -> u64 {
+    /// The amount to keep free for a waiting request. This is [`Self::wanted`], or 0 if that request costs more than is unspent.
+    pub(super) const fn reserved_for_waiting(&self) -> u64 {
         if self.wanted <= self.unspent() { self.wanted } else { 0 }
     }
 
-    /// Whether the grant is from this budget's current window.
-    pub(super) fn issued(&self, grant: &Grant) -> bool {
+    /// Whether this budget issued `grant` in its current window.
+    pub(super) fn has_issued(&self, grant: &Grant) -> bool {
         grant.opened == self.opened && grant.budget == self.key()
     }
 
@@ -155,14 +166,16 @@ impl Budget {
         u128::from(self.spent) * 100 >= u128::from(self.amount) * u128::from(percent)
     }
 
-    /// Whether the budget is used up. Requests never spend the very last token, so 90 % is enough once a request has been refused.
+    /// Whether the budget is used up. That is the case if all of it is spent, or if at least 90 % is spent and a request has been
+    /// refused (`warned` is then 100). The second case exists because requests rarely use a budget up to the last token.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.has_reached(if self.warned == 100 { 90 } else { 100 })
     }
 
-    /// Returns the warning events that are due, each once per window. `request_refused` says that a request costs more than is unspent.
-    pub(crate) fn warnings(&mut self, request_refused: bool) -> Vec<(EventKind, String)> {
+    /// Returns the warning events that are due, and records them in `warned`, so that each is returned only once per window.
+    /// `request_refused` is true if a request has just been refused because it costs more than is unspent.
+    pub(crate) fn take_due_warnings(&mut self, request_refused: bool) -> Vec<(EventKind, String)> {
         let mut events = Vec::new();
         for percent in WARNINGS {
             if self.warned < percent && self.has_reached(percent) {
@@ -177,12 +190,12 @@ impl Budget {
         events
     }
 
-    /// Emits an event about a budget. It belongs to a project if the scope names one.
-    pub(crate) fn event(scope: &str, tx: &mut Tx<'_>, kind: EventKind, reason: &str) {
+    /// Emits an event about a budget with this scope. If the scope names a project, the event is recorded for that project.
+    pub(crate) fn emit_event(scope: &str, tx: &mut Tx<'_>, kind: EventKind, reason: &str) {
         let project = scope.strip_prefix("project:").or_else(|| scope.strip_prefix("file:"));
         match project.and_then(|name| name.parse().ok()) {
-            Some(project) => tx.project_event(kind, &project, reason),
-            None => tx.event(kind, reason),
+            Some(project) => tx.emit_project_event(kind, &project, reason),
+            None => tx.emit_event(kind, reason),
         }
     }
 }
@@ -202,13 +215,13 @@ impl fmt::Display for Budget {
 
 /// The scopes that a session is in, the widest first.
 #[must_use]
-pub fn scopes(project: &str, person: &Actor, session: Uuid) -> [String; 4] {
-    scopes_of(project, &name_of(person), session)
+pub fn session_scopes(project: &str, person: &Actor, session: Uuid) -> [String; 4] {
+    format_scopes(project, &person_name(person), session)
 }
 
 /// The project that a scope belongs to.
 #[must_use]
-pub fn project_of(state: &State, scope: &str) -> Option<ProjectName> {
+pub fn project_of_scope(state: &State, scope: &str) -> Option<ProjectName> {
     match scope.split_once(':')? {
         ("project" | "file", name) => name.parse().ok(),
         ("session", id) => state.session(id.parse().ok()?).map(|session| session.project.clone()),
@@ -216,16 +229,21 @@ pub fn project_of(state: &State, scope: &str) -> Option<ProjectName> {
     }
 }
 
-/// The default zone of a project's budgets: the project's own, else that of its other budgets, else that of the global ones.
+/// The default time zone for a project's budgets. This is the first that exists of: the project's time zone, the time zone of an
+/// existing budget of the project, the time zone of a global budget, and UTC.
 #[must_use]
 pub fn time_zone_of<'a>(state: &'a State, project: &ProjectName) -> &'a str {
-    let own = state.project(project).map(|project| &project.time_zone).filter(|zone| !zone.is_empty());
-    let mut others = budgets(state, Some(&format!("project:{project}"))).chain(budgets(state, Some(GLOBAL)));
-    own.or_else(|| others.next().map(|budget| &budget.time_zone)).map_or("UTC", String::as_str)
+    let project_zone =
+        state.project(project).map(|project| &project.time_zone).filter(|zone| !zone.is_empty());
+    let mut existing_budgets =
+        budgets(state, Some(&format!("project:{project}"))).chain(budgets(state, Some(GLOBAL)));
+    project_zone
+        .or_else(|| existing_budgets.next().map(|budget| &budget.time_zone))
+        .map_or("UTC", String::as_str)
 }
 
-/// After a project's time zone has changed, moves the budgets of the project and its sessions from the `former` zone to the new one. This
-/// takes effect with their next period.
+/// Call this after a project's time zone has changed. It sets the new time zone on each budget of the project or its sessions
+/// that has the `former` time zone. The change takes effect when that budget's next period begins.
 pub(crate) fn update_budget_time_zones(tx: &mut Tx<'_>, project: &ProjectName, former: &str) {
     let state = tx.state();
     let zone = time_zone_of(state, project);
@@ -233,20 +251,20 @@ pub(crate) fn update_budget_time_zones(tx: &mut Tx<'_>, project: &ProjectName, f
         return;
     }
     let follows_project = |budget: &&Budget| {
-        budget.time_zone == former && project_of(state, &budget.scope).as_ref() == Some(project)
+        budget.time_zone == former && project_of_scope(state, &budget.scope).as_ref() == Some(project)
     };
-    let moved: Vec<_> = budgets(state, None)
+    let updated: Vec<_> = budgets(state, None)
         .filter(follows_project)
         .map(|budget| Budget { time_zone: zone.into(), ..budget.clone() })
         .collect();
-    moved.into_iter().for_each(|budget| tx.put(Spending::Budget(budget).into()));
+    updated.into_iter().for_each(|budget| tx.put(Spending::Budget(budget).into()));
 }
 
-fn scopes_of(project: &str, person: &str, session: Uuid) -> [String; 4] {
+fn format_scopes(project: &str, person: &str, session: Uuid) -> [String; 4] {
     [GLOBAL.into(), format!("project:{project}"), format!("user:{person}"), format!("session:{session}")]
 }
 
-pub(super) fn name_of(person: &Actor) -> String {
+pub(super) fn person_name(person: &Actor) -> String {
     match person {
         Actor::User(name) => name.to_string(),
         other => other.to_string(),
@@ -257,16 +275,19 @@ impl Meter {
     /// The scopes that the meter's session is in, the widest first.
     #[must_use]
     pub fn scopes(&self) -> [String; 4] {
-        scopes_of(&self.project, &self.person, self.session)
+        format_scopes(&self.project, &self.person, self.session)
     }
 
-    /// Every budget that counts this meter's spending. A session inherits the `session:` scopes of its ancestors.
+    /// Every budget that counts this meter's spending. If this session was started by another session, directly or indirectly,
+    /// the budgets with that session's `session:` scope are included (`inherited_scopes`).
     pub(super) fn budgets<'a>(&self, state: &'a State) -> Vec<&'a Budget> {
         let runner = self.runner.and_then(|id| state.runner(id));
-        let file = runner.filter(|runner| runner.spec.has_file_budget()).map(|_| file_scope(&self.project));
+        let project_file_scope =
+            runner.filter(|runner| runner.spec.has_file_budget()).map(|_| file_scope(&self.project));
+        // The spec holds the settings of the launch. If the runner's record is gone, the session's copy is used.
         let spec = runner.map(|runner| &runner.spec).or_else(|| Some(&state.session(self.session)?.spec));
         let inherited = spec.into_iter().flat_map(|spec| spec.inherited_scopes());
-        let all = self.scopes().into_iter().chain(file).chain(inherited);
+        let all = self.scopes().into_iter().chain(project_file_scope).chain(inherited);
         all.flat_map(|scope| budgets(state, Some(&scope))).collect()
     }
 
@@ -276,19 +297,20 @@ impl Meter {
         budget.action != Action::Warn && runner.is_none_or(|runner| runner.spec.god.is_empty())
     }
 
-    /// What the host may spend of each budget that limits this meter.
+    /// How much the host is allowed to spend of each budget that limits this meter.
     #[must_use]
     pub fn allowances(&self, state: &State) -> Vec<Allowance> {
         let allowance = |budget: &Budget| {
-            let left = self.grants.iter().find(|grant| budget.issued(grant)).map_or(0, |grant| grant.left);
-            // More is granted than is left, because the budget was lowered or responses cost more than estimated. All hosts must then ask
-            // again.
+            let left =
+                self.grants.iter().find(|grant| budget.has_issued(grant)).map_or(0, |grant| grant.left);
+            // The grants can add up to more than is unspent, if the budget was lowered or requests cost more than estimated.
+            // Every host must then ask for a new grant.
             let overdrawn = budget.granted > budget.unspent();
             Allowance {
                 unit: budget.unit,
                 left: if overdrawn { 0 } else { left },
                 until: budget.window.until,
-                recalled: left > 0 && (overdrawn || budget.free() < budget.awaited()),
+                recalled: left > 0 && (overdrawn || budget.free() < budget.reserved_for_waiting()),
             }
         };
         self.budgets(state)
@@ -299,21 +321,23 @@ impl Meter {
     }
 }
 
-/// A budget that parks the runner's session, and has less left than the request costs.
+/// Finds a budget that keeps the runner's session parked: its action is [`Action::Park`], and it has less left than
+/// `request_cost`, the cost of the session's next request.
 pub(crate) fn blocking_budget<'a>(
     state: &'a State,
     runner: &RunnerRecord,
-    request: Cost,
+    request_cost: Cost,
 ) -> Option<&'a Budget> {
-    let session = runner.spec.session.as_ref().filter(|_| request != Cost::default())?;
-    let scopes = scopes(runner.project.as_str(), &runner.created_by, session.id);
-    let file = runner.spec.has_file_budget().then(|| file_scope(runner.project.as_str()));
-    let scopes = scopes.into_iter().chain(file).chain(runner.spec.inherited_scopes());
+    let session = runner.spec.session.as_ref().filter(|_| request_cost != Cost::default())?;
+    let scopes = session_scopes(runner.project.as_str(), &runner.created_by, session.id);
+    let project_file_scope = runner.spec.has_file_budget().then(|| file_scope(runner.project.as_str()));
+    let scopes = scopes.into_iter().chain(project_file_scope).chain(runner.spec.inherited_scopes());
     let mut all = scopes.flat_map(|scope| budgets(state, Some(&scope)));
-    all.find(|budget| budget.action == Action::Park && budget.unit.of(request) > budget.unspent())
+    all.find(|budget| budget.action == Action::Park && budget.unit.measure(request_cost) > budget.unspent())
 }
 
-/// Refuses to launch an agent program if a budget would refuse its first request or, with `no_queue`, delay it.
+/// Refuses to launch a coding agent if a budget would refuse its first request. With `no_queue`, the user does not want to wait,
+/// so the launch is also refused if a budget would delay that request.
 pub(crate) fn check_launch(
     tx: &Tx<'_>,
     person: &Actor,
@@ -321,29 +345,33 @@ pub(crate) fn check_launch(
     spec: &RunnerSpec,
     no_queue: bool,
 ) -> Result<(), Rejected> {
+    // Budgets apply neither to exempt runners nor to plain commands, whose `agent` is "command".
     let Some(session) =
         spec.session.as_ref().filter(|session| session.agent != "command" && spec.god.is_empty())
     else {
         return Ok(());
     };
-    // With a subscription, requests cost no dollars, so only a budget of tokens can refuse the launch.
-    let may_have_subscription = || {
-        let secrets = secret::variables(tx.state(), person, project);
+    // The secret `CLAUDE_CODE_OAUTH_TOKEN` is the login of a Claude subscription. With a subscription, requests cost no dollars,
+    // so only a token budget can refuse the launch.
+    let might_have_subscription = || {
+        let secrets = secret::variables_for_runner(tx.state(), person, project);
         secrets.keys().any(|name| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN"))
     };
     let refuses = |budget: &&Budget| {
         (budget.action == Action::Stop || (no_queue && budget.action == Action::Park))
             && budget.is_exhausted()
             && budget.window.contains(tx.now())
-            && (budget.unit == Unit::Tokens || !may_have_subscription())
+            && (budget.unit == Unit::Tokens || !might_have_subscription())
     };
-    let scopes = scopes(project.as_str(), person, session.id);
-    // Ignore the budget from `.stratavore.yaml` if that file now has a higher limit, because this launch then raises the budget.
+    let scopes = session_scopes(project.as_str(), person, session.id);
+    // `spec.file` holds the settings that `.stratavore.yaml` has for this launch; a limit of 0 means no limit. The stored `file:`
+    // budget dates from an earlier launch. It is ignored if the file now sets no limit. It is also ignored if the file sets a
+    // higher limit, because this launch then raises the budget.
     let file_limit = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
-    let file = budgets(tx.state(), Some(&file_scope(project.as_str())));
+    let file_budgets = budgets(tx.state(), Some(&file_scope(project.as_str())));
     let scopes = scopes.into_iter().chain(spec.inherited_scopes());
     let all = scopes.flat_map(|scope| budgets(tx.state(), Some(&scope)));
-    all.chain(file.filter(|budget| (1..=budget.amount).contains(&file_limit))).find(refuses).map_or(
+    all.chain(file_budgets.filter(|budget| (1..=budget.amount).contains(&file_limit))).find(refuses).map_or(
         Ok(()),
         |budget| {
             let next = "`stratavore budget status` shows when it renews, `stratavore budget set` raises it";

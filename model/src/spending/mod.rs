@@ -1,10 +1,16 @@
-//! The rows that record what sessions spend at model providers, and their budgets (rules S9, S10 in docs/protocol.md). Amounts are whole
-//! tokens and millionths of a dollar. Hosts price their requests and nodes compute the ends of periods, so this crate needs no price list
-//! and no calendar.
+//! The rows of the replicated state that record budgets, and what sessions spend at model providers (rules S9, S10 in
+//! docs/protocol.md). A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the command that runs
+//! the coding agent on a host.
 //!
-//! A host counts a runner's usage in a *ledger*, and reports the ledger's running totals. A *grant* is a part of a budget that a host may
-//! spend without asking again. An *epoch* is one start of a session, and a *meter* is the row with the usage and grants of one epoch. The
-//! *bill* sums all usage by day. An *account* is a login at a model provider.
+//! Amounts are whole model tokens and millionths of a dollar. This crate does no price or calendar calculations: each host
+//! computes the cost of its model requests, and the cluster's nodes compute when a budget's period ends.
+//!
+//! - A *ledger* is a host's local count of one runner's usage. The host reports the ledger's running totals.
+//! - A *grant* is a part of a budget that a host is allowed to spend without asking again.
+//! - An *epoch* is one start of a session. It is identified by a position in the Raft log, which has the type `Epoch`.
+//! - A *meter* is the row with the usage and grants of one epoch.
+//! - The *bill* sums all usage by day.
+//! - An *account* is a customer account at a model provider.
 
 mod budget;
 mod settle;
@@ -19,21 +25,24 @@ use uuid::Uuid;
 
 pub(crate) use self::budget::{AMOUNT_MAX, blocking_budget, check_launch, update_budget_time_zones};
 pub use self::budget::{
-    Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of, scopes, time_zone_of,
+    Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of_scope, session_scopes, time_zone_of,
 };
-pub(crate) use self::settle::settle;
+pub(crate) use self::settle::compute_report_effects;
 pub use self::settle::{GrantRequest, Total, UsageReport};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::row::Row;
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A meter is kept for longer than this after its last report. So a reported total that is younger than this, and has no meter, cannot
-/// have been charged before.
-pub(crate) const REPLAY_MS: u64 = 30 * DAY_MS;
-/// How long other sessions obey a provider's rate limit that one session has hit. A limit of several days may end early when someone pays,
-/// so they try again after this time.
-pub const SHARED_WAIT_MS: u64 = 3_600_000;
+/// A meter is kept for at least 30 days after its last report. It records which usage was already charged, so that none is
+/// charged twice.
+///
+/// A host can report usage for an epoch that has no meter. Usage that is less than 30 days old is then charged: if it had been
+/// charged before, the meter would still exist. Older usage is skipped, because a deleted meter might have counted it.
+pub(crate) const METER_RETENTION_MS: u64 = 30 * DAY_MS;
+/// When one session hits a provider's rate limit, the other sessions of the account wait too, but for at most this long. Then
+/// they try again, because a limit of several days can end early if someone buys more capacity.
+pub const SHARED_RATE_LIMIT_MS: u64 = 3_600_000;
 
 /// Sums over model requests. The four fields after `requests` count tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
@@ -59,19 +68,19 @@ impl Usage {
         self.combine(other, u64::saturating_add)
     }
 
-    fn combine(self, other: Self, each: fn(u64, u64) -> u64) -> Self {
+    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
         Self {
-            requests: each(self.requests, other.requests),
-            input: each(self.input, other.input),
-            output: each(self.output, other.output),
-            cache_read: each(self.cache_read, other.cache_read),
-            cache_write: each(self.cache_write, other.cache_write),
-            micro_usd: each(self.micro_usd, other.micro_usd),
+            requests: operation(self.requests, other.requests),
+            input: operation(self.input, other.input),
+            output: operation(self.output, other.output),
+            cache_read: operation(self.cache_read, other.cache_read),
+            cache_write: operation(self.cache_write, other.cache_write),
+            micro_usd: operation(self.micro_usd, other.micro_usd),
         }
     }
 }
 
-/// What budgets count.
+/// An amount of spending, in both units that a budget can limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Cost {
     pub tokens: u64,
@@ -91,7 +100,7 @@ pub struct Item {
     pub unpriced: bool,
 }
 
-/// The largest total that one ledger has reported for an item (rule S9).
+/// The highest running total that one ledger has reported for one [`Item`] (rule S9).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Reading {
     pub ledger: String,
@@ -104,7 +113,8 @@ pub struct Reading {
 pub struct Grant {
     /// The [`Budget::key`] of the budget that it comes from.
     pub budget: String,
-    /// The log position at which the budget's period began. The grant is invalid once [`Budget::opened`] differs from this.
+    /// The Raft log position at which the budget's period began. The grant becomes invalid when a new period begins, which
+    /// changes [`Budget::opened`].
     pub opened: Epoch,
     /// How much of the grant is not spent yet, in the budget's unit.
     pub left: u64,
@@ -122,22 +132,25 @@ pub struct Meter {
     pub account: String,
     pub readings: Vec<Reading>,
     pub grants: Vec<Grant>,
-    /// Grows whenever the grants are replaced, so that a delayed [`GrantRequest`] cannot return grants that the host is still using.
+    /// Grows whenever the grants are replaced. With a [`GrantRequest`], a host gives back its unused grants and asks for new
+    /// ones. The request is ignored unless it names the current revision. Otherwise a delayed request could give back newer
+    /// grants that the host is still using.
     pub revision: u64,
     /// Why the last [`GrantRequest`] was refused, as a message for the user.
     pub refusal: String,
-    /// Whether the refused model request must fail instead of waiting.
+    /// What happens to the model request that needed the refused grant: it fails if this is true, and waits otherwise.
     pub stop: bool,
-    /// Whether the session's program and all its requests have ended.
+    /// Whether the coding agent and all its model requests have ended.
     pub closed: bool,
     pub changed_at: Millis,
-    /// The cost of the model request that was refused because a budget has too little left.
+    /// The cost of the model request that needed the refused grant. It is set only if the last [`GrantRequest`] was refused
+    /// because a budget has too little left.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Cost>,
 }
 
 impl Meter {
-    /// Whether the session's program may still run in this epoch.
+    /// Whether the coding agent of this epoch might still be running.
     #[must_use]
     pub fn is_live(&self, state: &State) -> bool {
         let runner = self.runner.and_then(|id| state.runner(id));
@@ -148,7 +161,8 @@ impl Meter {
 /// A line of the bill.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Charge {
-    /// The day, counted from 1970 in UTC as providers do. 0 marks a line into which a project's old lines were merged to save space.
+    /// The number of days since 1970-01-01. Days are in UTC, as on providers' bills. The value 0 marks a line into which a
+    /// project's old lines were merged to save space.
     pub day: u64,
     pub project: String,
     pub person: String,
@@ -174,7 +188,8 @@ impl Charge {
     }
 }
 
-/// The rate limits that a provider last reported for an account and model. In a [`UsageReport`] its times are relative to the report.
+/// The rate limits that a provider last reported for an account and model. In a stored row, the times are absolute. In a
+/// [`UsageReport`], they are milliseconds from the moment of the report.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Limit {
     pub account: String,
@@ -190,11 +205,11 @@ pub struct Limit {
 pub struct LimitWindow {
     pub name: String,
     pub percent_left: u32,
-    /// 0 if it is not known.
+    /// When the limit resets, or 0 if that is not known.
     pub resets_at: Millis,
 }
 
-/// The price list as a person gave it. Only nodes read it.
+/// The text of the price list that a user has set. This crate stores the text without parsing it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Prices {
     pub text: String,
@@ -234,12 +249,13 @@ fn meter_key(session: Uuid, epoch: Epoch) -> String {
     format!("meter\0{session}\0{epoch}")
 }
 
-/// Defines functions that iterate over the rows of one kind. `only` selects those whose key continues with that value.
-macro_rules! ranges {
+/// Defines functions that each iterate over the rows of one kind. If `first_key_part` is given, a function returns only the rows
+/// whose key has that value directly after the kind.
+macro_rules! row_iterators {
     ($($(#[$doc:meta])* $name:ident $kind:ident $prefix:literal,)*) => {
         $($(#[$doc])*
-        pub fn $name<'a>(state: &'a State, only: Option<&str>) -> impl Iterator<Item = &'a $kind> + use<'a> {
-            let prefix = only.map_or_else(|| $prefix.into(), |only| [$prefix, only, "\0"].concat());
+        pub fn $name<'a>(state: &'a State, first_key_part: Option<&str>) -> impl Iterator<Item = &'a $kind> + use<'a> {
+            let prefix = first_key_part.map_or_else(|| $prefix.into(), |part| [$prefix, part, "\0"].concat());
             state.spending_with_prefix(prefix).filter_map(|row| match row {
                 Spending::$kind(row) => Some(row),
                 _ => None,
@@ -248,16 +264,16 @@ macro_rules! ranges {
     };
 }
 
-ranges! {
-    /// All budgets, or those of a scope.
+row_iterators! {
+    /// All budgets, or those of one scope. A scope says whose spending a budget counts, such as `project:web`.
     budgets Budget "budget\0",
-    /// All limits, or those of an account.
-    limits Limit "limit\0",
+    /// All rate limits, or those of an account.
+    stored_limits Limit "limit\0",
     /// All meters, or those of a session.
     meters Meter "meter\0",
 }
 
-/// The bill, the oldest day first.
+/// All lines of the bill, oldest day first.
 pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
     state.spending_with_prefix("charge\0".into()).filter_map(|row| match row {
         Spending::Charge(charge) => Some(charge),
@@ -265,15 +281,15 @@ pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
     })
 }
 
-/// The bill's lines for some days. It holds the rows by `Arc`, so the caller can release the state before summing them. The
-/// summing then does not delay the applying of log entries.
+/// The bill's lines for a range of days. The rows are shared through `Arc`, so the caller can release its lock on the state
+/// before summing them. A long summation therefore does not keep the node from applying log entries.
 #[derive(Debug)]
 pub struct Bill(Vec<Arc<Spending>>);
 
 impl Bill {
     /// Selects the lines of `days`, which are counted from 1970.
     #[must_use]
-    pub fn of(state: &State, days: Range<u64>) -> Self {
+    pub fn for_days(state: &State, days: Range<u64>) -> Self {
         let is_within =
             |row: &&Arc<Spending>| matches!(&***row, Spending::Charge(charge) if charge.day < days.end);
         Self(
@@ -285,7 +301,7 @@ impl Bill {
         )
     }
 
-    /// The oldest day first.
+    /// The selected lines, oldest day first.
     pub fn charges(&self) -> impl Iterator<Item = &Charge> {
         self.0.iter().filter_map(|row| match &**row {
             Spending::Charge(charge) => Some(charge),
@@ -296,7 +312,7 @@ impl Bill {
 
 /// The meter of an epoch.
 #[must_use]
-pub fn meter(state: &State, session: Uuid, epoch: Epoch) -> Option<&Meter> {
+pub fn find_meter(state: &State, session: Uuid, epoch: Epoch) -> Option<&Meter> {
     match state.spending(&meter_key(session, epoch)) {
         Some(Spending::Meter(meter)) => Some(meter),
         _ => None,

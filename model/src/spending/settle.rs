@@ -1,50 +1,60 @@
-//! Computes the effects of a host's usage report: charges, new grants, warnings, and runners to stop. It does not change the state, so a
-//! node can also use it to skip reports that would change nothing.
+//! Computes the effects of a host's report on model token usage: charges, new grants, warnings, and runners to stop. It does
+//! not change the replicated state, so a node can also use it to skip reports that would change nothing.
 //!
-//! A meter is the row with the usage and grants of one epoch (one start) of a session. A grant is a part of a budget that a host may spend
-//! without asking again. A host counts a runner's usage in a ledger, and reports the ledger's running totals. The proxy is the process on a
-//! host that model requests go through. A parked session has released its host, and resumes later.
+//! - A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the command that runs the coding
+//!   agent. An *epoch* is one start of the session's runner. To *park* a runner is to stop it so that its session resumes later.
+//! - A *budget* limits the tokens or dollars spent in a period. Its `action` says what happens when it runs out: `Stop`, `Park`
+//!   or `Warn`. A budget is *enforced* unless it only warns.
+//! - The *proxy* is the process on a host that model requests go through. It counts a runner's usage in a file, a *ledger*. The
+//!   host reports the running totals of each ledger.
+//! - A *grant* is a part of a budget that a host is allowed to spend without asking again.
+//! - A *meter* is the row of the replicated state that holds the usage and the grants of one epoch of a session.
+//! - The *bill* records all usage. Each `Charge` is one line of it.
 
 use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
-use super::budget::name_of;
+use super::budget::person_name;
 use super::{
-    Action, Budget, Charge, Cost, Grant, Item, Limit, LimitWindow, Meter, REPLAY_MS, Reading, SHARED_WAIT_MS,
-    Spending, Usage, limits, meter,
+    Action, Budget, Charge, Cost, Grant, Item, Limit, LimitWindow, METER_RETENTION_MS, Meter, Reading,
+    SHARED_RATE_LIMIT_MS, Spending, Usage, find_meter, stored_limits,
 };
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A grant covers its request plus the budget's free remainder divided by this number. That is enough to keep working through an outage,
-/// and leaves most for other sessions.
+/// A grant is the amount that the host needs now, plus an extra. The extra is `1 / GRANT_DIVISOR` of what the budget has
+/// available beyond that need. It lets the session keep working through an outage of the cluster, and still leaves most of the
+/// budget for other sessions.
 const GRANT_DIVISOR: u64 = 16;
-/// The most totals that a meter stores. A meter that is full gets no further grants.
+/// The maximum number of totals (`readings`) that a meter stores. A meter that is full gets no further grants.
 const READINGS_MAX: usize = 1024;
-/// The most rate limits that are taken from one report, and the most windows from one limit.
+/// The maximum number of provider rate limits that are accepted from one report. It also caps the time windows, such as five
+/// hours or one week, of each rate limit.
 const LIMITS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 128;
 
-/// A ledger's running total for one model and account.
+/// A ledger's running total for one model and one provider account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Total {
     /// The ledger, the model and account (the *item*), and the usage so far.
     pub reading: Reading,
-    /// Age of its newest request. An age rather than a time, since the host's clock may be wrong.
+    /// The age of the newest model request in this total. The host sends an age rather than a time, because its clock might be
+    /// wrong.
     pub age_ms: u64,
 }
 
-/// The host has stopped using its grants, and requests new ones.
+/// A host's request for new grants. It also gives back the current grants, which the host has stopped using.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GrantRequest {
-    /// The meter's revision, as the host knows it.
+    /// The meter's revision, as the host knows it. The revision rises whenever the grants are replaced, and a request with
+    /// another revision is ignored.
     pub revision: u64,
-    /// The most that requests in flight can cost.
+    /// The maximum cost of the model requests that are in flight.
     pub running: Cost,
-    /// The estimate of the request that waits, if one does.
+    /// The estimated cost of the model request that is waiting for a grant, or zero if none is waiting.
     pub next: Cost,
 }
 
@@ -53,19 +63,20 @@ pub struct GrantRequest {
 pub struct UsageReport {
     pub session: Uuid,
     pub epoch: Epoch,
-    /// The session's project. It is used only if the cluster does not know the session, after a restore from a backup.
+    /// The session's project. It is used only if the cluster does not know the session, which can happen after a restore
+    /// from a backup.
     pub project: String,
     /// The session's account at the model provider.
     pub account: String,
     pub totals: Vec<Total>,
-    /// Whether the program bypasses the proxy. Its totals are then read from its transcript after each turn, and its requests cannot be
-    /// held back.
+    /// Whether the coding agent bypasses the proxy. The host then reads the totals from the conversation's transcript after
+    /// each reply, and cannot hold model requests back.
     pub unproxied: bool,
     /// Set if the host wants new grants.
     pub ask: Option<GrantRequest>,
     /// The rate limits that the model provider has reported to the host.
     pub limits: Vec<Limit>,
-    /// Whether the program and all its requests have ended.
+    /// Whether the coding agent and all its model requests have ended.
     pub closed: bool,
 }
 
@@ -73,7 +84,7 @@ impl UsageReport {
     /// Whether applying the report would change the state.
     #[must_use]
     pub fn changes_state(&self, state: &State, now: Millis, host: HostId) -> bool {
-        !settle(state, now, host, self).rows.is_empty()
+        !compute_report_effects(state, now, host, self).rows.is_empty()
     }
 }
 
@@ -82,7 +93,8 @@ impl UsageReport {
 pub(crate) struct Effects {
     /// The rows to write.
     pub(crate) rows: Vec<Spending>,
-    /// The events to emit, each with the scope of its budget (such as `project:NAME`) and its reason.
+    /// The events to emit, each with the scope of its budget (such as `project:NAME`) and its reason. The scope is empty for an
+    /// event that is not about a budget.
     pub(crate) events: Vec<(String, EventKind, String)>,
     /// The runner to stop, with the reason.
     pub(crate) stop: Option<(RunnerId, String)>,
@@ -95,34 +107,45 @@ struct Settlement<'a> {
     state: &'a State,
     now: Millis,
     meter: Meter,
-    /// The budgets that the session spends.
+    /// The budgets that the session's usage counts against.
     budgets: Vec<Budget>,
-    /// The additions to the bill, by the key of their line.
+    /// The amounts to add to the bill, by the key of the line that they are added to.
     charges: BTreeMap<String, Charge>,
     effects: Effects,
 }
 
 /// Computes the effects of a report from `host`. There are none if the epoch belongs to another host.
-pub(crate) fn settle(state: &State, now: Millis, host: HostId, report: &UsageReport) -> Effects {
-    let stored_meter = meter(state, report.session, report.epoch);
-    let found = stored_meter.cloned().or_else(|| new_meter(state, host, report));
-    let Some(meter) = found.filter(|meter| meter.host == host) else { return Effects::default() };
+pub(crate) fn compute_report_effects(
+    state: &State,
+    now: Millis,
+    host: HostId,
+    report: &UsageReport,
+) -> Effects {
+    let stored_meter = find_meter(state, report.session, report.epoch);
+    let candidate = stored_meter.cloned().or_else(|| new_meter(state, host, report));
+    let Some(meter) = candidate.filter(|meter| meter.host == host) else { return Effects::default() };
     let budgets = meter.budgets(state).into_iter().cloned().collect();
     let mut settlement =
         Settlement { state, now, meter, budgets, charges: BTreeMap::new(), effects: Effects::default() };
     for total in &report.totals {
         let (item, increase) = settlement.record_total(&total.reading);
-        // An old total without a stored meter may have been charged under a meter that was deleted since.
-        if increase != Usage::default() && (stored_meter.is_some() || total.age_ms < REPLAY_MS) {
-            settlement.charge(item, increase, now.minus(total.age_ms.min(REPLAY_MS)), report.unproxied);
+        // A meter is kept for at least `METER_RETENTION_MS` after its last report. If there is no stored meter, an older total
+        // might have been charged to a meter that has since been deleted, so it is skipped.
+        if increase != Usage::default() && (stored_meter.is_some() || total.age_ms < METER_RETENTION_MS) {
+            settlement.charge(
+                item,
+                increase,
+                now.minus(total.age_ms.min(METER_RETENTION_MS)),
+                report.unproxied,
+            );
         }
     }
     settlement.meter.closed |= report.closed;
     if settlement.meter.closed {
-        // An empty request only returns the grants.
-        settlement.grant(GrantRequest::default());
-    } else if let Some(ask) = report.ask.filter(|ask| ask.revision == settlement.meter.revision) {
-        settlement.grant(ask);
+        // An empty request only gives the grants back.
+        settlement.replace_grants(GrantRequest::default());
+    } else if let Some(request) = report.ask.filter(|request| request.revision == settlement.meter.revision) {
+        settlement.replace_grants(request);
     }
     let Settlement { meter, budgets, charges, mut effects, .. } = settlement;
     if stored_meter != Some(&meter) {
@@ -135,18 +158,24 @@ pub(crate) fn settle(state: &State, now: Millis, host: HostId, report: &UsageRep
             .limits
             .iter()
             .take(LIMITS_MAX)
-            .map(|reported| Spending::Limit(absolute_limit(state, now, reported))),
+            .map(|reported| Spending::Limit(with_absolute_times(state, now, reported))),
     );
     effects.rows.retain(|row| state.spending(&row.key()) != Some(row));
     effects
 }
 
-/// Creates the meter for a first report. A host sends one before the program starts, so the session's row must name this host and epoch.
-/// The exception is an epoch from before a restore, which may have lost both meter and session.
+/// Creates the meter for the first report of an epoch, or returns `None` if `host` does not run that epoch.
+///
+/// A session's `resume_point` records its current epoch and that epoch's host. Both must match the report. An epoch is still
+/// current when its first report arrives, because the host sends that report before the coding agent starts.
+///
+/// If the epoch began before a restore from a backup, it does not have to be the current one, because the restore might have
+/// lost both the meter and the session.
 fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter> {
     let session = state.session(report.session);
     let resume_point =
         session.and_then(|session| session.resume_point).filter(|point| point.epoch == report.epoch);
+    // The incarnation is a number that starts at 1 and rises with each restore.
     let predates_restore = (1..state.incarnation()).contains(&report.epoch.incarnation);
     let runner = session.and_then(|session| state.runner(session.runner?));
     let person =
@@ -158,7 +187,7 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
         runner: runner.map(|runner| runner.id),
         project: session
             .map_or_else(|| sanitize_name(&report.project), |session| session.project.to_string()),
-        person: person.map(name_of).unwrap_or_default(),
+        person: person.map(person_name).unwrap_or_default(),
         account: sanitize_name(&report.account),
         readings: Vec::new(),
         grants: Vec::new(),
@@ -172,8 +201,8 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
 }
 
 impl Settlement<'_> {
-    /// Records a reported total, and returns by how much it exceeds the largest one so far. A repeated report therefore costs nothing
-    /// (rule S9 in docs/protocol.md).
+    /// Records a reported total. Returns its item, and the amount by which it exceeds the largest total recorded so far for
+    /// that ledger and item. A repeated report therefore costs nothing (rule S9 in docs/protocol.md).
     fn record_total(&mut self, reported: &Reading) -> (Item, Usage) {
         let item = Item {
             model: sanitize_name(&reported.item.model),
@@ -200,25 +229,29 @@ impl Settlement<'_> {
         (item, reported.usage)
     }
 
-    /// Adds usage from the time `at` to the budgets and to the bill. An unproxied runner is stopped or parked once a budget is spent.
-    fn charge(&mut self, item: Item, usage: Usage, at: Millis, unproxied: bool) {
+    /// Adds usage that occurred at `used_at` to the budgets and to the bill. An unproxied runner is stopped or parked once a
+    /// budget is spent.
+    fn charge(&mut self, item: Item, usage: Usage, used_at: Millis, unproxied: bool) {
+        // Usage that a subscription with the provider covers costs no money.
         let cost =
             Cost { tokens: usage.tokens(), micro_usd: if item.subscription { 0 } else { usage.micro_usd } };
         for budget in &mut self.budgets {
-            let grant = self.meter.grants.iter_mut().find(|grant| budget.issued(grant));
-            // Skip usage from an earlier period, unless the meter has a grant in this one. The host reported all earlier usage when it
-            // asked for that grant, so the rest belongs to this period, whatever the host's clock says.
-            if at < budget.window.since && grant.is_none() {
+            let grant = self.meter.grants.iter_mut().find(|grant| budget.has_issued(grant));
+            // Skip usage from before the budget's current period (`window`), unless the meter has a grant for the current
+            // period. The host reported all earlier usage when it asked for that grant. Any further usage therefore belongs to
+            // the current period, even if its reported time is earlier.
+            if used_at < budget.window.since && grant.is_none() {
                 continue;
             }
-            let amount = budget.unit.of(cost);
+            let amount = budget.unit.measure(cost);
             budget.spent = budget.spent.saturating_add(amount);
             if let Some(grant) = grant {
                 budget.granted = budget.granted.saturating_sub(amount.min(grant.left));
                 grant.left = grant.left.saturating_sub(amount);
             }
             let request_refused = false;
-            self.effects.warn(budget, request_refused);
+            self.effects.add_warnings(budget, request_refused);
+            // `is_subject_to` is false if the budget only warns, or if an operator has exempted the runner from budgets.
             if unproxied
                 && amount > 0
                 && budget.unspent() == 0
@@ -229,13 +262,15 @@ impl Settlement<'_> {
                 if budget.action == Action::Stop {
                     self.effects.stop = runner.map(|runner| (runner, reason));
                 } else {
+                    // The session resumes as soon as its budgets have anything left. Dollar budgets count only if this usage
+                    // cost money.
                     let cost_to_resume = Cost { tokens: 1, micro_usd: cost.micro_usd.min(1) };
                     self.effects.park = runner.map(|runner| (runner, reason, cost_to_resume));
                 }
             }
         }
         let line = Charge {
-            day: at.0 / DAY_MS,
+            day: used_at.0 / DAY_MS,
             project: self.meter.project.clone(),
             person: self.meter.person.clone(),
             host: self.state.host(self.meter.host).map(|host| host.name.to_string()).unwrap_or_default(),
@@ -246,27 +281,32 @@ impl Settlement<'_> {
         line.usage = line.usage.plus(usage);
     }
 
-    /// Takes the grants back, and issues new ones from every budget or from none (rule S10).
-    fn grant(&mut self, ask: GrantRequest) {
+    /// Takes the meter's grants back and issues new ones (rule S10). The waiting model request gets a grant from every enforced
+    /// budget or from none. If it gets none, the meter keeps only enough of its old grants for the model requests in flight.
+    fn replace_grants(&mut self, request: GrantRequest) {
         let returned = std::mem::take(&mut self.meter.grants);
-        let held = |budget: &Budget| {
-            returned.iter().find(|grant| budget.issued(grant)).map_or(0, |grant| grant.left)
+        let returned_amount = |budget: &Budget| {
+            returned.iter().find(|grant| budget.has_issued(grant)).map_or(0, |grant| grant.left)
         };
         for budget in &mut self.budgets {
-            budget.granted = budget.granted.saturating_sub(held(budget));
+            budget.granted = budget.granted.saturating_sub(returned_amount(budget));
         }
-        let is_covered = self.covers(ask) && self.meter.readings.len() < READINGS_MAX;
+        let is_covered = self.check_budgets_cover(request) && self.meter.readings.len() < READINGS_MAX;
         for budget in self.budgets.iter_mut().filter(|budget| budget.action != Action::Warn) {
-            let (running, next) = (budget.unit.of(ask.running), budget.unit.of(ask.next));
-            let left = if is_covered && next > 0 {
-                let needed = running.saturating_add(next);
-                // `free` is neither spent nor granted. `awaited` is kept for a request that waits for other sessions to return grants.
-                needed + (budget.free() - needed).saturating_sub(budget.awaited()) / GRANT_DIVISOR
+            let (in_flight, waiting) =
+                (budget.unit.measure(request.running), budget.unit.measure(request.next));
+            let left = if is_covered && waiting > 0 {
+                let needed = in_flight.saturating_add(waiting);
+                // `free` is the amount that is neither spent nor granted. The extra must leave `reserved_for_waiting` free.
+                // That amount is for an earlier model request, of any session, that had to wait for grants to be returned.
+                needed
+                    + (budget.free() - needed).saturating_sub(budget.reserved_for_waiting()) / GRANT_DIVISOR
             } else {
-                running.min(held(budget))
+                in_flight.min(returned_amount(budget))
             };
             if left > 0 {
                 budget.granted = budget.granted.saturating_add(left);
+                // `opened` identifies the budget's current period. The grant is valid only in that period.
                 self.meter.grants.push(Grant { budget: budget.key(), opened: budget.opened, left });
             }
         }
@@ -275,67 +315,78 @@ impl Settlement<'_> {
         }
     }
 
-    /// Whether every budget covers the request. If not, this records the reason in the meter.
-    fn covers(&mut self, ask: GrantRequest) -> bool {
-        // The two kinds of refusal each hold whether the request must fail instead of waiting, and the message for the user.
-        let (mut covers, mut exhausted, mut granted_away) = (true, None, None);
+    /// Returns whether every enforced budget covers the request. Records the reason for a refusal in the meter. It also emits
+    /// warnings, and records in a budget's `wanted` field that a model request is waiting for it.
+    fn check_budgets_cover(&mut self, request: GrantRequest) -> bool {
+        // There are two reasons to refuse: a budget is exhausted, or its remainder is granted to other sessions. Each is stored
+        // as a pair: whether the model request must fail instead of waiting, and the message for the user.
+        let (mut all_cover, mut exhausted, mut granted_away) = (true, None, None);
         for budget in self.budgets.iter_mut().filter(|budget| budget.action != Action::Warn) {
-            let next = budget.unit.of(ask.next);
-            let needed = next.saturating_add(budget.unit.of(ask.running));
-            let is_current = budget.window.contains(self.now);
-            if next == 0 || (is_current && needed <= budget.free()) {
+            let waiting = budget.unit.measure(request.next);
+            let needed = waiting.saturating_add(budget.unit.measure(request.running));
+            // A budget whose period has ended grants nothing until the cluster has started its next period.
+            let is_period_current = budget.window.contains(self.now);
+            if waiting == 0 || (is_period_current && needed <= budget.free()) {
                 continue;
             }
-            covers = false;
-            if is_current && next > budget.unspent() {
+            all_cover = false;
+            if is_period_current && waiting > budget.unspent() {
                 let request_refused = true;
-                self.effects.warn(budget, request_refused);
-                let sentence =
+                self.effects.add_warnings(budget, request_refused);
+                let message =
                     format!("{budget} does not cover the next request; `stratavore budget set` raises it");
-                exhausted = exhausted.max(Some((budget.action == Action::Stop, sentence)));
-            } else if is_current && next > budget.free() {
-                budget.wanted = budget.awaited().max(next);
+                // `max` prefers a refusal that makes the request fail.
+                exhausted = exhausted.max(Some((budget.action == Action::Stop, message)));
+            } else if is_period_current && waiting > budget.free() {
+                budget.wanted = budget.reserved_for_waiting().max(waiting);
                 granted_away = Some((false, format!("the rest of {budget} is granted to other sessions")));
             }
         }
-        self.meter.refused = exhausted.is_some().then_some(ask.next);
+        // `refused` is the cost of a model request that an exhausted budget has refused.
+        self.meter.refused = exhausted.is_some().then_some(request.next);
+        // `stop` says whether the model request must fail instead of waiting. `refusal` is the message for the user.
         (self.meter.stop, self.meter.refusal) = exhausted.or(granted_away).unwrap_or_default();
-        covers
+        all_cover
     }
 }
 
 impl Effects {
-    fn warn(&mut self, budget: &mut Budget, request_refused: bool) {
-        for (kind, reason) in budget.warnings(request_refused) {
+    fn add_warnings(&mut self, budget: &mut Budget, request_refused: bool) {
+        for (kind, reason) in budget.take_due_warnings(request_refused) {
             self.events.push((budget.scope.clone(), kind, reason));
         }
     }
 }
 
-/// Converts a provider's rate limit, whose times are relative to the report, to cluster time. A recent wait is never shortened: the
-/// report may stem from a response that was already in flight when another host was told to wait.
-fn absolute_limit(state: &State, now: Millis, reported: &Limit) -> Limit {
+/// Converts the times in a provider's rate limit from durations since the report to timestamps. `until` is the time before
+/// which no request should be sent. A recently stored `until` is never moved earlier: this report might come from a response
+/// that was already in flight when the provider told another host to wait.
+fn with_absolute_times(state: &State, now: Millis, reported: &Limit) -> Limit {
     let (account, model) = (sanitize_name(&reported.account), sanitize_name(&reported.model));
-    let absolute = |from_now: Millis| if from_now.0 == 0 { from_now } else { now.plus(from_now.0) };
-    let recent = now.minus(SHARED_WAIT_MS)..=now;
-    let stored =
-        limits(state, Some(&account)).find(|limit| limit.model == model && recent.contains(&limit.seen_at));
-    let window = |reported: &LimitWindow| LimitWindow {
+    // 0 means that there is no such time.
+    let to_timestamp = |from_now: Millis| if from_now.0 == 0 { from_now } else { now.plus(from_now.0) };
+    // A stored rate limit delays the account's other sessions for at most `SHARED_RATE_LIMIT_MS` after it was reported. An older
+    // one no longer applies, so it is ignored here.
+    let recent = now.minus(SHARED_RATE_LIMIT_MS)..=now;
+    let stored = stored_limits(state, Some(&account))
+        .find(|limit| limit.model == model && recent.contains(&limit.seen_at));
+    let convert_window = |reported: &LimitWindow| LimitWindow {
         name: sanitize_name(&reported.name),
         percent_left: reported.percent_left.min(100),
-        resets_at: absolute(reported.resets_at),
+        resets_at: to_timestamp(reported.resets_at),
     };
-    let until = absolute(reported.until).max(stored.map(|stored| stored.until).unwrap_or_default());
+    let until = to_timestamp(reported.until).max(stored.map(|stored| stored.until).unwrap_or_default());
     Limit {
         account,
         model,
         until,
-        windows: reported.windows.iter().take(LIMITS_MAX).map(window).collect(),
+        windows: reported.windows.iter().take(LIMITS_MAX).map(convert_window).collect(),
         seen_at: now,
     }
 }
 
-/// Sanitizes a name for use in a key, whatever a host or a provider sends.
+/// Limits the length of a name that a host or a provider has sent, and replaces its control characters. The result is safe to
+/// use in a row's key.
 fn sanitize_name(text: &str) -> String {
     text[..text.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, " ")
 }

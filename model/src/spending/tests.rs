@@ -23,7 +23,7 @@ impl Fixture {
     fn new() -> Self {
         let mut lab = Lab::new();
         lab.create_project("web", 50).unwrap();
-        let host = lab.host("a", 50);
+        let host = lab.add_connected_host("a", 50);
         lab.as_host(host, Command::NotePrograms(NotePrograms { host, features: vec!["program:x".into()] }))
             .unwrap();
         Self { lab, host }
@@ -34,9 +34,10 @@ impl Fixture {
         let mut launch = self.lab.launch_command("web", 1);
         launch.spec.session = Some(Box::new(SessionSpec { needs: "program:x".into(), ..Default::default() }));
         let runner = launch.ids[0];
-        self.lab.user(Command::Launch(launch))?;
+        self.lab.apply_as_admin(Command::Launch(launch))?;
         let epoch = self.lab.assign(runner, self.host).unwrap();
-        let session = session::of_runner(&self.lab.state, self.lab.state.runner(runner).unwrap()).unwrap().id;
+        let session =
+            session::session_of_runner(&self.lab.state, self.lab.state.runner(runner).unwrap()).unwrap().id;
         self.lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: None })).unwrap();
         let (project, account, totals, limits) = Default::default();
         Ok(UsageReport {
@@ -65,14 +66,14 @@ impl Fixture {
             time_zone,
             window,
         };
-        self.lab.user(Command::SetBudget(set)).unwrap();
+        self.lab.apply_as_admin(Command::SetBudget(set)).unwrap();
     }
 
     /// Applies a report, and returns the session's meter afterwards.
     fn report_usage(&mut self, report: &UsageReport) -> Meter {
         let command = Command::ChargeUsage(ChargeUsage { host: self.host, reports: vec![report.clone()] });
         self.lab.as_host(self.host, command).unwrap();
-        meter(&self.lab.state, report.session, report.epoch).unwrap().clone()
+        find_meter(&self.lab.state, report.session, report.epoch).unwrap().clone()
     }
 
     fn budget(&self) -> &Budget {
@@ -100,40 +101,43 @@ fn with_grant_request(report: &UsageReport, revision: u64, tokens: u64) -> Usage
 }
 
 #[test]
-fn s9_a_total_is_charged_once_in_any_order_and_a_new_ledger_is_not_free() {
+fn s9_a_total_is_charged_once_in_any_order_and_a_new_ledger_is_charged_in_full() {
     let mut fixture = Fixture::new();
     let base = fixture.session().unwrap();
     for (ledger, total) in [("a", 10), ("a", 30), ("a", 10), ("b", 5), ("a", 30)] {
         fixture.report_usage(&spent(&base, ledger, total));
     }
     assert_eq!(fixture.billed(), 35);
-    let other_host = fixture.lab.host("b", 1);
-    let is_news = |host, total| {
+    let other_host = fixture.lab.add_connected_host("b", 1);
+    let is_change = |host, total| {
         spent(&base, "a", total).changes_state(&fixture.lab.state, fixture.lab.state.now(), host)
     };
     assert_eq!(
-        [is_news(fixture.host, 30), is_news(fixture.host, 31), is_news(other_host, 31)],
+        [is_change(fixture.host, 30), is_change(fixture.host, 31), is_change(other_host, 31)],
         [false, true, false]
     );
 
     // A total of this age may have been charged to a meter that is gone by now, so it is not charged.
     let mut forgotten = spent(&fixture.session().unwrap(), "a", 7);
-    forgotten.totals[0].age_ms = REPLAY_MS;
+    forgotten.totals[0].age_ms = METER_RETENTION_MS;
     fixture.report_usage(&forgotten);
     fixture.report_usage(&forgotten);
     let trim = TrimSpending { charges_kept: 0 };
     assert!(trim.is_due(&fixture.lab.state));
-    fixture.lab.system(Command::TrimSpending(trim)).unwrap();
+    fixture.lab.apply_as_system(Command::TrimSpending(trim)).unwrap();
     assert_eq!((fixture.billed(), trim.is_due(&fixture.lab.state)), (35, false));
     assert_eq!(Vec::from_iter(fixture.lab.state.billed_tokens()), [("web", 35)]);
-    assert_eq!([0..1, 1..u64::MAX].map(|days| Bill::of(&fixture.lab.state, days).charges().count()), [1, 0]);
+    assert_eq!(
+        [0..1, 1..u64::MAX].map(|days| Bill::for_days(&fixture.lab.state, days).charges().count()),
+        [1, 0]
+    );
 }
 
 #[test]
 fn every_scope_has_to_cover_a_request_and_each_warning_comes_once() {
     let mut fixture = Fixture::new();
     let base = fixture.session().unwrap();
-    let all = scopes("web", &crate::lab::admin(), base.session);
+    let all = session_scopes("web", &crate::lab::admin(), base.session);
     for too_small in &all {
         for scope in &all {
             let amount = if scope == too_small { 99 } else { 1000 };
@@ -186,15 +190,15 @@ fn s10_a_grant_and_what_was_spent_of_it_stay_in_their_window() {
     let window = Window { since, until: since.plus(HOUR) };
     let renew =
         Command::RenewBudgets(RenewBudgets { period: Period::Hourly, time_zone: "UTC".into(), window });
-    fixture.lab.system(renew.clone()).unwrap();
-    assert_ne!(fixture.budget().window, window, "too early");
-    fixture.lab.pass(HOUR);
-    fixture.lab.system(renew.clone()).unwrap();
+    fixture.lab.apply_as_system(renew.clone()).unwrap();
+    assert_ne!(fixture.budget().window, window, "the budget is not renewed before its window ends");
+    fixture.lab.advance_clock(HOUR);
+    fixture.lab.apply_as_system(renew.clone()).unwrap();
     let mut late = spent(&base, "a", 100);
     late.totals[0].age_ms = HOUR / 2;
     assert_eq!(fixture.report_usage(&late).allowances(&fixture.lab.state)[0].left, 0);
     fixture.report_usage(&spent(&base, "a", 130));
-    fixture.lab.system(renew).unwrap();
+    fixture.lab.apply_as_system(renew).unwrap();
     assert_eq!((fixture.budget().spent, fixture.budget().granted, fixture.billed()), (30, 0, 130));
 }
 
@@ -204,9 +208,10 @@ fn s10_what_is_spent_of_a_grant_counts_whatever_the_hosts_clock_says() {
     let base = fixture.session().unwrap();
     fixture.set_budget(GLOBAL, Unit::Tokens, 1000, Action::Park);
     fixture.report_usage(&with_grant_request(&base, 0, 600));
-    let mut set_ahead = spent(&base, "a", 600);
-    set_ahead.totals[0].age_ms = 2 * HOUR;
-    assert_eq!(fixture.report_usage(&set_ahead).allowances(&fixture.lab.state)[0].left, 25);
+    // The host's clock has jumped ahead, so the usage seems older than the budget's window.
+    let mut skewed = spent(&base, "a", 600);
+    skewed.totals[0].age_ms = 2 * HOUR;
+    assert_eq!(fixture.report_usage(&skewed).allowances(&fixture.lab.state)[0].left, 25);
     assert_eq!(fixture.budget().spent, 600);
 }
 
@@ -215,10 +220,10 @@ fn a_subscription_counts_in_no_dollar_budget_and_a_runner_without_proxy_is_stopp
     let mut fixture = Fixture::new();
     let base = UsageReport { unproxied: true, ..fixture.session().unwrap() };
     fixture.set_budget(GLOBAL, Unit::MicroUsd, 10, Action::Park);
-    let mut covered = spent(&base, "a", 50);
-    covered.totals[0].reading.item.subscription = true;
+    let mut subscribed = spent(&base, "a", 50);
+    subscribed.totals[0].reading.item.subscription = true;
     for (report, dollars, want) in
-        [(covered, 0, Want::Run), (spent(&base, "a", 10), 10, Want::Stop { force: false })]
+        [(subscribed, 0, Want::Run), (spent(&base, "a", 10), 10, Want::Stop { force: false })]
     {
         let runner = fixture.report_usage(&report).runner.unwrap();
         assert_eq!((fixture.budget().spent, fixture.lab.state.runner(runner).unwrap().want), (dollars, want));
@@ -228,7 +233,7 @@ fn a_subscription_counts_in_no_dollar_budget_and_a_runner_without_proxy_is_stopp
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
-    /// Hosts spend what they think they have, and any earlier report may arrive again.
+    /// Each host spends up to the grant that it last heard of, and any earlier report may arrive again.
     #[test]
     fn s10_hosts_never_hold_more_than_the_budget(steps in prop::collection::vec((0..4_usize, 0..4, 0..300_u64), 80)) {
         let mut fixture = Fixture::new();

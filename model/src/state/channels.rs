@@ -1,5 +1,5 @@
-//! Read access to the notification channels in the state. A channel is one person's way of being notified, such as a webhook or an e-mail
-//! address.
+//! Read access to the notification channels in the cluster's replicated state. A channel is a destination for one person's
+//! notifications, such as a webhook or an e-mail address.
 
 use super::State;
 use crate::channel::ChannelRecord;

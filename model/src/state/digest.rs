@@ -1,13 +1,15 @@
-//! The digest: a hash over all rows (records) of the replicated state, by which nodes check that their states are equal (rule P24 in
-//! docs/protocol.md). It is the sum of the rows' SHA-256 hashes modulo 2^256. So the order of rows does not matter, and a changed row is
-//! handled by subtracting its old hash and adding the new one.
+//! The digest: a hash over all rows (records) of the replicated state. Nodes compare digests to check that their states are equal
+//! (rule P24 in docs/protocol.md).
+//!
+//! The digest is the sum of the rows' SHA-256 hashes modulo 2^256. Because it is a sum, the order of the rows does not matter,
+//! and a changed row is handled by subtracting its old hash and adding the new one.
 
 use std::collections::BTreeMap;
 
 use crate::canonical;
 use crate::row::{Row, RowKey};
 
-/// What a row adds to the sum: its SHA-256, the lowest word first.
+/// A 256-bit number as four 64-bit words, the least significant word first.
 type HashWords = [u64; 4];
 
 /// The sum of the hashes, as a 256-bit number.
@@ -16,50 +18,51 @@ pub(super) struct Digest(HashWords);
 
 impl Digest {
     pub(super) fn add(&mut self, row: &Row) {
-        self.add_words(words(row));
+        self.add_words(hash_row(row));
     }
 
     fn add_words(&mut self, words: HashWords) {
         let mut carry = false;
-        for (limb, word) in self.0.iter_mut().zip(words) {
-            let (sum, over) = limb.overflowing_add(word);
-            let (sum, over_again) = sum.overflowing_add(u64::from(carry));
-            *limb = sum;
-            carry = over || over_again;
+        for (digest_word, word) in self.0.iter_mut().zip(words) {
+            let (sum, overflowed) = digest_word.overflowing_add(word);
+            let (sum, carry_overflowed) = sum.overflowing_add(u64::from(carry));
+            *digest_word = sum;
+            carry = overflowed || carry_overflowed;
         }
     }
 
     pub(super) fn subtract(&mut self, row: &Row) {
-        self.subtract_words(words(row));
+        self.subtract_words(hash_row(row));
     }
 
     fn subtract_words(&mut self, words: HashWords) {
         let mut borrow = false;
-        for (limb, word) in self.0.iter_mut().zip(words) {
-            let (difference, under) = limb.overflowing_sub(word);
-            let (difference, under_again) = difference.overflowing_sub(u64::from(borrow));
-            *limb = difference;
-            borrow = under || under_again;
+        for (digest_word, word) in self.0.iter_mut().zip(words) {
+            let (difference, underflowed) = digest_word.overflowing_sub(word);
+            let (difference, borrow_underflowed) = difference.overflowing_sub(u64::from(borrow));
+            *digest_word = difference;
+            borrow = underflowed || borrow_underflowed;
         }
     }
 
-    pub(super) fn value(self) -> [u8; 32] {
+    pub(super) fn to_bytes(self) -> [u8; 32] {
         let mut value = [0; 32];
-        for (bytes, limb) in value.chunks_exact_mut(8).zip(self.0) {
-            bytes.copy_from_slice(&limb.to_le_bytes());
+        for (bytes, digest_word) in value.chunks_exact_mut(8).zip(self.0) {
+            bytes.copy_from_slice(&digest_word.to_le_bytes());
         }
         value
     }
 }
 
-/// A digest that defers hashing changed rows, so that a row that many entries change is hashed once for all of them.
+/// A digest that defers the hashing of changed rows until [`Self::flush`]. A row that changes many times between two flushes is
+/// then hashed only once.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LazyDigest {
     digest: Digest,
-    /// For each changed row, the old content that `digest` still includes.
-    outdated: BTreeMap<RowKey, Row>,
-    /// The hashes of rows that have changed before and are likely to change again, so that they can be subtracted without hashing again.
-    /// Most rows never change, and are not cached.
+    /// For each row that has changed since the last flush, the old content, whose hash `digest` still includes.
+    pending_changes: BTreeMap<RowKey, Row>,
+    /// The hashes of the rows that have changed at least once. Such a row is likely to change again, and its old hash can then be
+    /// subtracted without being computed again. Most rows never change, so their hashes are not cached.
     cached_hashes: BTreeMap<RowKey, HashWords>,
 }
 
@@ -73,26 +76,26 @@ impl LazyDigest {
     }
 
     /// Records that a row has changed from `before` to `after`. `None` means that the row does not exist.
-    pub(super) fn changed(&mut self, key: &RowKey, before: Option<Row>, after: Option<&Row>) {
-        if self.outdated.contains_key(key) {
+    pub(super) fn record_change(&mut self, key: &RowKey, before: Option<Row>, after: Option<&Row>) {
+        if self.pending_changes.contains_key(key) {
             return;
         }
         match before {
-            Some(before) => drop(self.outdated.insert(key.clone(), before)),
+            Some(before) => drop(self.pending_changes.insert(key.clone(), before)),
             None => after.into_iter().for_each(|row| self.add_row(row)),
         }
     }
 
-    /// Applies all pending changes to the digest; `get` returns a row's current content.
-    pub(super) fn flush(&mut self, get: impl Fn(&RowKey) -> Option<Row>) {
-        for (key, before) in std::mem::take(&mut self.outdated) {
-            let after = get(&key);
+    /// Applies all pending changes to the digest; `current_row` returns a row's current content.
+    pub(super) fn flush(&mut self, current_row: impl Fn(&RowKey) -> Option<Row>) {
+        for (key, before) in std::mem::take(&mut self.pending_changes) {
+            let after = current_row(&key);
             if after.as_ref() == Some(&before) {
                 continue;
             }
-            self.digest.subtract_words(self.cached_hashes.remove(&key).unwrap_or_else(|| words(&before)));
+            self.digest.subtract_words(self.cached_hashes.remove(&key).unwrap_or_else(|| hash_row(&before)));
             if let Some(after) = after {
-                let words = words(&after);
+                let words = hash_row(&after);
                 self.digest.add_words(words);
                 self.cached_hashes.insert(key, words);
             }
@@ -100,13 +103,13 @@ impl LazyDigest {
     }
 
     /// The digest as if all pending changes were applied.
-    pub(super) fn value(&self, get: impl Fn(&RowKey) -> Option<Row>) -> [u8; 32] {
+    pub(super) fn value(&self, current_row: impl Fn(&RowKey) -> Option<Row>) -> [u8; 32] {
         let mut digest = self.digest;
-        for (key, before) in &self.outdated {
-            digest.subtract_words(self.cached_hashes.get(key).copied().unwrap_or_else(|| words(before)));
-            get(key).iter().for_each(|row| digest.add(row));
+        for (key, before) in &self.pending_changes {
+            digest.subtract_words(self.cached_hashes.get(key).copied().unwrap_or_else(|| hash_row(before)));
+            current_row(key).iter().for_each(|row| digest.add(row));
         }
-        digest.value()
+        digest.to_bytes()
     }
 }
 
@@ -119,7 +122,7 @@ impl PartialEq for LazyDigest {
 
 impl Eq for LazyDigest {}
 
-fn words(row: &Row) -> HashWords {
+fn hash_row(row: &Row) -> HashWords {
     let hash = canonical::hash(row);
     let mut words = [0; 4];
     for (word, bytes) in words.iter_mut().zip(hash.chunks_exact(8)) {
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn order_does_not_matter_and_subtracting_undoes() {
+    fn order_does_not_matter_and_subtracting_undoes_adding() {
         let (mut forward, mut backward) = (Digest::default(), Digest::default());
         for now in 0..100 {
             forward.add(&row(now));
@@ -156,34 +159,37 @@ mod tests {
     fn many_changes_to_a_row_give_the_same_digest_as_one() {
         let key = RowKey::Clock;
         let mut lazy_digest = LazyDigest::default();
-        lazy_digest.changed(&key, None, Some(&row(1)));
+        lazy_digest.record_change(&key, None, Some(&row(1)));
         for now in 2..=5 {
-            lazy_digest.changed(&key, Some(row(now - 1)), Some(&row(now)));
+            lazy_digest.record_change(&key, Some(row(now - 1)), Some(&row(now)));
         }
         let mut expected = Digest::default();
         expected.add(&row(5));
-        let get = |_: &RowKey| Some(row(5));
-        assert_eq!(lazy_digest.value(get), expected.value());
-        lazy_digest.flush(get);
-        assert!(lazy_digest.outdated.is_empty());
-        assert_eq!(lazy_digest.value(|_| panic!("nothing is behind")), expected.value());
+        let current_row = |_: &RowKey| Some(row(5));
+        assert_eq!(lazy_digest.value(current_row), expected.to_bytes());
+        lazy_digest.flush(current_row);
+        assert!(lazy_digest.pending_changes.is_empty());
+        assert_eq!(
+            lazy_digest.value(|_| panic!("no change is pending, so no row should be read")),
+            expected.to_bytes()
+        );
         // Now the row's hash is cached.
-        lazy_digest.changed(&key, Some(row(5)), Some(&row(6)));
-        lazy_digest.changed(&key, Some(row(6)), Some(&row(5)));
-        assert_eq!(lazy_digest.value(get), expected.value());
-        lazy_digest.flush(get);
-        assert_eq!(lazy_digest.value(get), expected.value());
+        lazy_digest.record_change(&key, Some(row(5)), Some(&row(6)));
+        lazy_digest.record_change(&key, Some(row(6)), Some(&row(5)));
+        assert_eq!(lazy_digest.value(current_row), expected.to_bytes());
+        lazy_digest.flush(current_row);
+        assert_eq!(lazy_digest.value(current_row), expected.to_bytes());
         // The row changes from 5 to 7 and back, with a flush after each change.
-        for now in [7, 5] {
-            lazy_digest.changed(&key, Some(row(12 - now)), Some(&row(now)));
-            lazy_digest.flush(|_| Some(row(now)));
+        for (before, after) in [(5, 7), (7, 5)] {
+            lazy_digest.record_change(&key, Some(row(before)), Some(&row(after)));
+            lazy_digest.flush(|_| Some(row(after)));
         }
-        assert_eq!(lazy_digest.value(get), expected.value());
+        assert_eq!(lazy_digest.value(current_row), expected.to_bytes());
         // The row is removed, and then added again unchanged.
-        lazy_digest.changed(&key, Some(row(5)), None);
-        assert_eq!(lazy_digest.value(|_| None), Digest::default().value());
-        lazy_digest.changed(&key, None, Some(&row(5)));
-        assert_eq!(lazy_digest.value(get), expected.value());
+        lazy_digest.record_change(&key, Some(row(5)), None);
+        assert_eq!(lazy_digest.value(|_| None), Digest::default().to_bytes());
+        lazy_digest.record_change(&key, None, Some(&row(5)));
+        assert_eq!(lazy_digest.value(current_row), expected.to_bytes());
     }
 
     #[test]

@@ -1,9 +1,10 @@
-//! What the state knows of the event log. A segment is a run of consecutive events, and the state has one row for each segment. The
-//! `raft` crate stores the events themselves.
+//! Read access to what the replicated state records about the event log. The log is divided into *segments* of consecutive
+//! events, and the state has one record for each segment. The `raft` crate stores the events themselves. To *trim* a segment is
+//! to delete its events.
 
 use super::State;
 use crate::event::SegmentRecord;
-use crate::history::HistoryRecord;
+use crate::history::ExportRecord;
 
 /// The size of the event log (rule P26 in docs/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,15 +20,16 @@ impl State {
         self.segments.values()
     }
 
-    /// How far the event log has been exported to Postgres or RabbitMQ; none when it is not exported (rule P26).
+    /// How far the event log has been exported to Postgres or RabbitMQ; `None` if no export is configured (rule P26).
     #[must_use]
-    pub fn history(&self) -> Option<&HistoryRecord> {
+    pub fn export_progress(&self) -> Option<&ExportRecord> {
         self.history.as_deref()
     }
 
     /// How much the event log holds.
     #[must_use]
     pub const fn event_totals(&self) -> EventTotals {
+        // `index` holds values that are derived from the records.
         self.index.events
     }
 
@@ -37,11 +39,13 @@ impl State {
         segments.next().copied().filter(|_| segments.next().is_some())
     }
 
-    /// The next segment to trim automatically. Events stay until they are exported, and the last exported one stays too, since it proves
-    /// to a resuming exporter that nothing is missing.
+    /// The next segment to trim automatically. If an export is configured, events are kept until they are exported. The last
+    /// exported event is kept too, so that an exporter that resumes can verify that no later event is missing.
     pub(crate) fn next_segment_to_trim(&self) -> Option<SegmentRecord> {
-        let is_exported =
-            |segment: &SegmentRecord| self.history().is_none_or(|exported| segment.last < exported.upto);
-        self.oldest_full_segment().filter(is_exported)
+        let can_trim = |segment: &SegmentRecord| {
+            // `last` is the segment's last event, and `upto` is the last exported event.
+            self.export_progress().is_none_or(|progress| segment.last < progress.upto)
+        };
+        self.oldest_full_segment().filter(can_trim)
     }
 }

@@ -1,5 +1,9 @@
-//! The table of questions with its indexes, and read access to questions and policies. A question is a coding agent's request for a
-//! permission, a choice or the approval of a plan. A policy is a rule that answers such requests automatically.
+//! The table of questions in the replicated state, and read access to questions and policies. A *question* is a coding agent's
+//! request for a permission, a choice or the approval of a plan. The coding agent runs in a *runner*, a command that the cluster
+//! runs on a host. A *policy* is a rule that answers such requests automatically.
+//!
+//! A question is *pending* until it is *closed*. A pending question either has no answer yet, or has an answer that the coding
+//! agent has not confirmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -7,20 +11,21 @@ use std::sync::Arc;
 
 use super::State;
 use crate::id::RunnerId;
-use crate::inbox::{CLOSED_KEPT, PolicyRecord, QuestionRecord};
+use crate::inbox::{CLOSED_QUESTIONS_MAX, PolicyRecord, QuestionRecord};
 use crate::time::Millis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Questions {
     /// All questions, by id.
     pub(super) rows: BTreeMap<String, Arc<QuestionRecord>>,
-    /// The runner and id of each question that is not closed.
+    /// The runner and the question id of each pending question.
     pending: BTreeSet<(RunnerId, String)>,
     /// The closing time and id of each closed question.
     closed: BTreeSet<(Millis, String)>,
 }
 
 impl Questions {
+    /// Inserts a question. Returns the previous record with the same id, if there was one.
     pub(super) fn insert(&mut self, row: Arc<QuestionRecord>) -> Option<Arc<QuestionRecord>> {
         let old = self.remove(&row.id);
         match &row.closed {
@@ -60,7 +65,6 @@ impl State {
         self.questions.rows.range::<str, _>((Bound::Included(id), Bound::Unbounded)).map(|(_, row)| &**row)
     }
 
-    /// The questions that are not closed: they have no answer yet, or the coding agent has not confirmed the answer.
     pub fn pending_questions(&self) -> impl Iterator<Item = &QuestionRecord> {
         self.questions.pending.iter().filter_map(|(_, id)| self.question(id))
     }
@@ -69,16 +73,18 @@ impl State {
         self.questions.pending.len()
     }
 
-    /// The questions of a runner that are not closed.
-    pub fn questions_of(&self, runner: RunnerId) -> impl Iterator<Item = &QuestionRecord> {
-        let onwards = self.questions.pending.range((runner, String::new())..);
-        onwards.take_while(move |(asker, _)| *asker == runner).filter_map(|(_, id)| self.question(id))
+    pub fn pending_questions_of(&self, runner: RunnerId) -> impl Iterator<Item = &QuestionRecord> {
+        let from_runner_onwards = self.questions.pending.range((runner, String::new())..);
+        from_runner_onwards
+            .take_while(move |(asker, _)| *asker == runner)
+            .filter_map(|(_, id)| self.question(id))
     }
 
-    /// The id of the question that was closed first, if more than [`CLOSED_KEPT`] closed ones are stored.
-    pub(crate) fn surplus_question(&self) -> Option<&str> {
+    /// Returns the id of the next question to delete. If more than [`CLOSED_QUESTIONS_MAX`] closed questions are stored, that is the one
+    /// with the earliest closing time. Otherwise returns `None`.
+    pub(crate) fn closed_question_to_delete(&self) -> Option<&str> {
         let closed = &self.questions.closed;
-        closed.first().filter(|_| closed.len() > CLOSED_KEPT).map(|(_, id)| id.as_str())
+        closed.first().filter(|_| closed.len() > CLOSED_QUESTIONS_MAX).map(|(_, id)| id.as_str())
     }
 
     pub fn policies(&self) -> impl ExactSizeIterator<Item = &PolicyRecord> {

@@ -1,10 +1,14 @@
-//! The indexes that let commands and the scheduler avoid scanning tables. They are derived from the rows and never persisted. A row change
-//! is handled by removing the old row from the indexes and adding the new one.
+//! The indexes that let commands and the scheduler avoid scanning the tables of the replicated state. The indexes are derived
+//! from the rows and never persisted. A row change is handled by removing the old row from the indexes and adding the new row.
 //!
-//! A project may have only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place. A slot
-//! is a unit of a host's capacity; a runner takes one by default. An ended runner is settled once it is proven that none of its processes
-//! is left. A parked session has released its host, and resumes later. After a restore, a host is unlisted until it has reported its
-//! runners. A cordoned host takes no new runners.
+//! Terms used here:
+//!
+//! - A *runner* is a command that the cluster runs. It is *pending* until it is *placed* on a host, and *live* until it ends.
+//! - An ended runner is *settled* once it is proven that none of its processes is left.
+//! - A project has a limit on its number of runners. A runner is *admitted* once it counts towards that limit.
+//! - A runner is *queued* if it is admitted and still pending.
+//! - A *slot* is a unit of a host's capacity. A runner takes one slot by default.
+//! - A *cordoned* host takes no new runners.
 //!
 //! In every function here, `adding` is true to add a row to the indexes and false to remove it.
 
@@ -14,7 +18,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::EventTotals;
-use super::names::Names;
+use super::names::RunnerLookup;
 use crate::constraints::{Amounts, adjust_amounts};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
@@ -29,63 +33,78 @@ use crate::time::Millis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Index {
-    pub(super) names: Names,
+    /// Finds runners by their name, or by the request that launched them.
+    pub(super) names: RunnerLookup,
     pub(super) projects: BTreeMap<ProjectName, ProjectUse>,
+    /// The runners that occupy each host: placed runners, and ended runners that are not settled yet.
     pub(super) runners_by_host: BTreeMap<HostId, BTreeSet<RunnerId>>,
+    /// What the runners in `runners_by_host` reserve on each host.
     pub(super) loads: BTreeMap<HostId, HostLoad>,
-    /// Shared resources held by runners on hosts.
-    pub(super) shared: Amounts,
-    /// The hosts that have runners of each placement group, by the group's key.
+    /// How much of each cluster-wide resource, such as floating licences, the runners on hosts hold.
+    pub(super) shared_resource_use: Amounts,
+    /// For each placement group, the hosts that have runners of that group. A group is a named set of runners that are placed
+    /// with regard to each other, for example kept apart. The key is a hash of the group's name.
     pub(super) group_hosts: BTreeMap<u64, BTreeSet<HostId>>,
-    /// The pending runners with a quota place, in queue order. `queued_slots` is the sum of their slots.
+    /// The queued runners, in queue order.
     pub(super) queue: BTreeSet<(QueuePlace, RunnerId)>,
+    /// The sum of the slots that the queued runners need.
     pub(super) queued_slots: u64,
-    /// The runners, CPU and memory that all placed runners count as in quotas.
+    /// What all placed runners count against quotas, as `[runners, thousandths of a CPU core, bytes of memory]`.
     pub(super) quota_use: [u128; 3],
-    /// Queued runners that must not be placed before a given time.
+    /// Queued runners that are waiting to be retried, each with the earliest time at which it can be placed.
     pub(super) backing_off: BTreeSet<(Millis, RunnerId)>,
-    /// Queued runners for which sessions were parked.
+    /// Queued runners for which the scheduler has chosen a host and is making room there, by telling other runners to stop and
+    /// resume later.
     pub(super) nominated: BTreeSet<RunnerId>,
-    /// Deadlines of placed runners that have not been asked to stop.
+    /// The times at which placed runners reach their maximum run time. Runners that have been asked to stop are left out.
     pub(super) deadlines: BTreeSet<(Millis, RunnerId)>,
     /// The number of ended runners.
-    pub(super) ended: usize,
+    pub(super) ended_count: usize,
     /// The ended runners that are settled, ordered by the time of their end.
     pub(super) ended_settled: BTreeSet<(Millis, RunnerId)>,
-    /// The number of runners in each [`ShownState`].
-    pub(super) counts: [u32; ShownState::ALL.len()],
+    /// The number of runners in each [`ShownState`], which is a runner's state as users see it.
+    pub(super) runner_counts: [u32; ShownState::ALL.len()],
     pub(super) hosts_by_name: BTreeMap<HostName, HostId>,
-    /// The hosts that are ready and not cordoned, ordered by free slots.
+    /// The hosts that can take new runners (ready and not cordoned), ordered by their number of free slots.
     pub(super) placeable: BTreeSet<(u32, HostId)>,
-    /// The sum of the free slots of the placeable hosts.
+    /// The sum of the free slots of the hosts in `placeable`.
     pub(super) free_slots: u64,
+    /// The hosts that have yet to send the full list of their runners after a recovery of the cluster, such as a restore.
     pub(super) unlisted: BTreeSet<HostId>,
+    /// The hashes of the registered public keys (in SPKI form), ordered by the user, host or node that owns the key.
     pub(super) keys_by_identity: BTreeSet<(Actor, SpkiHash)>,
-    /// The rows by which retried requests are recognised, oldest first. The `Uuid` is the request id.
+    /// The rows by which retried requests are recognised. They are ordered oldest first, which is the order in which they are
+    /// trimmed from the state. The `Uuid` is the request id.
     pub(super) dedup_order: BTreeSet<(Millis, Actor, Uuid)>,
+    /// The number and total size of the events in the cluster's event log.
     pub(super) events: EventTotals,
-    /// For each project, the number of its lines in the bill and the sum of their tokens. The sum is a `u128` so that it cannot overflow.
+    /// For each project, the number of its charges (records of spending on AI models) and the sum of the model tokens in them.
+    /// The sum is a `u128` so that it cannot overflow.
     pub(super) billed: BTreeMap<String, (usize, u128)>,
 }
 
-/// The runners of one project.
+/// The live runners of one project, and the resources that they use.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct ProjectUse {
+    /// The number of admitted runners.
     pub(super) admitted: u32,
     pub(super) live: BTreeSet<RunnerId>,
-    /// The pending runners without a quota place.
+    /// The pending runners that are not admitted yet, by priority.
     pub(super) waiting: PriorityLevels,
-    /// The pending runners with a quota place, which wait for a host.
+    /// The queued runners, by priority.
     pub(super) queued: PriorityLevels,
-    /// Slots, milli CPU and bytes of the placed runners; wide integers, so that no sum overflows.
-    pub(super) placed: [u128; 3],
+    /// What the placed runners reserve on hosts, as `[slots, thousandths of a CPU core, bytes of memory]`. The sums are `u128` so
+    /// that they cannot overflow.
+    pub(super) reserved: [u128; 3],
     /// The countable resources, such as GPUs, that the placed runners hold.
-    pub(super) named: Amounts,
-    /// What the placed runners count as in quotas.
+    pub(super) countable_resources: Amounts,
+    /// Like [`Index::quota_use`], for this project only. It can differ from `reserved`, because a runner that requests no CPU or
+    /// memory still counts against quotas with a default share.
     pub(super) quota_use: [u128; 3],
 }
 
-/// Adds to or removes from a set in a map; empty sets are removed, so that equal rows give equal indexes.
+/// Adds `value` to the set under `key`, or removes it. A set that becomes empty is removed from the map, so that the indexes
+/// depend only on the current rows and not on earlier changes.
 fn update_set<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, value: V, adding: bool) {
     if adding {
         match map.get_mut(key) {
@@ -109,20 +128,21 @@ fn has_same_index_entries(one: &HostRecord, other: &HostRecord) -> bool {
 impl Index {
     pub(super) fn add_runner(&mut self, runner: &Arc<RunnerRecord>) {
         self.update_runner_sets(runner, true);
-        self.counts[runner.shown_state() as usize] += 1;
+        self.runner_counts[runner.shown_state() as usize] += 1;
         if !runner.is_live() {
-            self.ended += 1;
+            self.ended_count += 1;
         }
         self.update_project(runner, true);
-        if let Some(host) = runner.occupies() {
+        if let Some(host) = runner.occupied_host() {
             let load = self.loads.entry(host).or_default();
             load.runners = load.runners.saturating_add(1);
             load.slots = load.slots.saturating_add(runner.spec.slots);
             load.cpu_milli = load.cpu_milli.saturating_add(runner.spec.cpu_milli.into());
             load.memory_bytes = load.memory_bytes.saturating_add(runner.spec.memory_bytes);
+            // The constraints name the runner's placement group, and the resources that it needs besides CPU and memory.
             if let Some(constraints) = &runner.spec.constraints {
-                load.count_named(constraints, true);
-                adjust_amounts(&mut self.shared, &constraints.shared, true);
+                load.update_resources_and_groups(constraints, true);
+                adjust_amounts(&mut self.shared_resource_use, &constraints.shared, true);
                 if let Some(group) = &constraints.group {
                     update_set(&mut self.group_hosts, &group.key, host, true);
                 }
@@ -132,12 +152,12 @@ impl Index {
 
     pub(super) fn remove_runner(&mut self, runner: &Arc<RunnerRecord>) {
         self.update_runner_sets(runner, false);
-        self.counts[runner.shown_state() as usize] -= 1;
+        self.runner_counts[runner.shown_state() as usize] -= 1;
         if !runner.is_live() {
-            self.ended -= 1;
+            self.ended_count -= 1;
         }
         self.update_project(runner, false);
-        if let Some(host) = runner.occupies()
+        if let Some(host) = runner.occupied_host()
             && let Some(load) = self.loads.get_mut(&host)
         {
             load.runners = load.runners.saturating_sub(1);
@@ -145,10 +165,11 @@ impl Index {
             load.cpu_milli = load.cpu_milli.saturating_sub(runner.spec.cpu_milli.into());
             load.memory_bytes = load.memory_bytes.saturating_sub(runner.spec.memory_bytes);
             if let Some(constraints) = &runner.spec.constraints {
-                load.count_named(constraints, false);
-                adjust_amounts(&mut self.shared, &constraints.shared, false);
+                load.update_resources_and_groups(constraints, false);
+                adjust_amounts(&mut self.shared_resource_use, &constraints.shared, false);
                 if let Some(group) = &constraints.group {
-                    let has_members_left = load.members(group) > 0;
+                    // The host stays in the set while it has other runners of the group. Adding it again changes nothing.
+                    let has_members_left = load.member_count(group) > 0;
                     update_set(&mut self.group_hosts, &group.key, host, has_members_left);
                 }
             }
@@ -158,28 +179,31 @@ impl Index {
         }
     }
 
-    /// Updates the sets that contain a runner.
+    /// Adds the runner to each set in which it belongs, or removes it from those sets.
     fn update_runner_sets(&mut self, runner: &RunnerRecord, adding: bool) {
-        if let Some(host) = runner.occupies() {
+        if let Some(host) = runner.occupied_host() {
             update_set(&mut self.runners_by_host, &host, runner.id, adding);
         }
         if runner.state == RunnerState::Pending && runner.admitted {
-            let place = (runner.queued, runner.id);
+            let queue_place = runner.queued;
+            let entry = (queue_place, runner.id);
             let slots = u64::from(runner.spec.slots);
             if adding {
-                self.queue.insert(place);
+                self.queue.insert(entry);
                 self.queued_slots += slots;
             } else {
-                self.queue.remove(&place);
+                self.queue.remove(&entry);
                 self.queued_slots -= slots;
             }
             self.update_backing_off(runner, adding);
+            // `marks.nominated` is the host on which the scheduler is making room for this runner, if any.
             if runner.marks.nominated.is_some() && adding {
                 self.nominated.insert(runner.id);
             } else {
                 self.nominated.remove(&runner.id);
             }
         }
+        // `want` is the runner's desired state. It is no longer `Run` once the runner has been asked to stop.
         if let Some(deadline) =
             runner.marks.deadline.filter(|_| runner.state.is_placed() && runner.want == Want::Run)
         {
@@ -190,11 +214,11 @@ impl Index {
             };
         }
         if let (true, true, Some(ended_at)) = (runner.state.is_ended(), runner.settled, runner.ended_at) {
-            let place = (ended_at, runner.id);
+            let entry = (ended_at, runner.id);
             if adding {
-                self.ended_settled.insert(place)
+                self.ended_settled.insert(entry)
             } else {
-                self.ended_settled.remove(&place)
+                self.ended_settled.remove(&entry)
             };
         }
     }
@@ -213,56 +237,64 @@ impl Index {
         if !runner.is_live() {
             return;
         }
-        let pending = runner.state == RunnerState::Pending;
-        let reserved = if pending { [0; 3] } else { runner.spec.resources() };
-        let named =
-            runner.spec.constraints.iter().filter(|_| !pending).flat_map(|constraints| constraints.amounts());
-        // What this runner counts as in quotas.
-        let own = if pending { [0; 3] } else { runner.marks.share.counted(&runner.spec) };
+        let is_pending = runner.state == RunnerState::Pending;
+        let reserved = if is_pending { [0; 3] } else { runner.spec.resources() };
+        let countable = runner
+            .spec
+            .constraints
+            .iter()
+            .filter(|_| !is_pending)
+            .flat_map(|constraints| constraints.amounts());
+        // `share` is the default amount of CPU and memory for a runner that requested none.
+        let quota_amounts =
+            if is_pending { [0; 3] } else { runner.marks.share.counted_amounts(&runner.spec) };
         let adjusted = |sums: [u128; 3]| {
-            std::array::from_fn(|at| if adding { sums[at] + own[at] } else { sums[at] - own[at] })
+            std::array::from_fn(|at| {
+                if adding { sums[at] + quota_amounts[at] } else { sums[at] - quota_amounts[at] }
+            })
         };
         self.quota_use = adjusted(self.quota_use);
         if adding {
-            let uses = self.projects.entry(runner.project.clone()).or_default();
-            uses.live.insert(runner.id);
-            adjust_amounts(&mut uses.named, named, true);
-            uses.placed = std::array::from_fn(|at| uses.placed[at] + reserved[at]);
-            uses.quota_use = adjusted(uses.quota_use);
+            let project_use = self.projects.entry(runner.project.clone()).or_default();
+            project_use.live.insert(runner.id);
+            adjust_amounts(&mut project_use.countable_resources, countable, true);
+            project_use.reserved = std::array::from_fn(|at| project_use.reserved[at] + reserved[at]);
+            project_use.quota_use = adjusted(project_use.quota_use);
             if runner.admitted {
-                uses.admitted += 1;
-                if pending {
-                    uses.queued.insert(runner);
+                project_use.admitted += 1;
+                if is_pending {
+                    project_use.queued.insert(runner);
                 }
             } else {
-                uses.waiting.insert(runner);
+                project_use.waiting.insert(runner);
             }
-        } else if let Some(uses) = self.projects.get_mut(&runner.project) {
-            uses.live.remove(&runner.id);
-            adjust_amounts(&mut uses.named, named, false);
-            uses.placed = std::array::from_fn(|at| uses.placed[at] - reserved[at]);
-            uses.quota_use = adjusted(uses.quota_use);
+        } else if let Some(project_use) = self.projects.get_mut(&runner.project) {
+            project_use.live.remove(&runner.id);
+            adjust_amounts(&mut project_use.countable_resources, countable, false);
+            project_use.reserved = std::array::from_fn(|at| project_use.reserved[at] - reserved[at]);
+            project_use.quota_use = adjusted(project_use.quota_use);
             if runner.admitted {
-                uses.admitted -= 1;
-                uses.queued.remove(runner);
+                project_use.admitted -= 1;
+                project_use.queued.remove(runner);
             } else {
-                uses.waiting.remove(runner);
+                project_use.waiting.remove(runner);
             }
-            if uses.live.is_empty() {
+            if project_use.live.is_empty() {
                 self.projects.remove(&runner.project);
             }
         }
     }
 
-    /// Updates the indexes when a host's row changes from `before` to `now`. Most changes do not affect them.
-    pub(super) fn update_host(&mut self, before: Option<&HostRecord>, now: &HostRecord) {
-        if before.is_none_or(|before| !has_same_index_entries(before, now)) {
+    /// Updates the indexes when a host's row changes from `before` to `after`. Most changes do not affect the indexes.
+    pub(super) fn update_host(&mut self, before: Option<&HostRecord>, after: &HostRecord) {
+        if before.is_none_or(|before| !has_same_index_entries(before, after)) {
             self.remove_host(before);
-            self.add_host(Some(now));
+            self.add_host(Some(after));
         }
     }
 
-    /// Adds a host. Call it after the host's row or load has changed.
+    /// Adds a host to the indexes. When a host's row or load changes, call [`Self::remove_host`] before the change and this
+    /// function after it.
     pub(super) fn add_host(&mut self, host: Option<&HostRecord>) {
         let Some(host) = host else { return };
         if host.state == HostState::Removed {
@@ -279,7 +311,7 @@ impl Index {
         }
     }
 
-    /// Removes a host. Call it before the host's row or load changes.
+    /// Removes a host from the indexes. The host's row and load must still be the same as when it was added.
     pub(super) fn remove_host(&mut self, host: Option<&HostRecord>) {
         let Some(host) = host else { return };
         if host.state != HostState::Removed {
@@ -296,35 +328,40 @@ impl Index {
         host.slots.saturating_sub(self.loads.get(&host.id).map_or(0, |load| load.slots))
     }
 
-    pub(super) fn key(&mut self, key: &KeyRecord, adding: bool) {
-        let place = (key.identity.clone(), key.spki);
+    pub(super) fn update_key(&mut self, key: &KeyRecord, adding: bool) {
+        let entry = (key.identity.clone(), key.spki);
         if adding {
-            self.keys_by_identity.insert(place)
+            self.keys_by_identity.insert(entry)
         } else {
-            self.keys_by_identity.remove(&place)
+            self.keys_by_identity.remove(&entry)
         };
     }
 
-    pub(super) fn dedup(&mut self, row: &DedupRecord, adding: bool) {
-        let place = (row.sort_time(), row.actor.clone(), row.request_id);
+    pub(super) fn update_dedup(&mut self, row: &DedupRecord, adding: bool) {
+        let entry = (row.time_for_trimming(), row.actor.clone(), row.request_id);
         if adding {
-            self.dedup_order.insert(place)
+            self.dedup_order.insert(entry)
         } else {
-            self.dedup_order.remove(&place)
+            self.dedup_order.remove(&entry)
         };
     }
 
-    pub(super) fn spending(&mut self, row: &Spending, adding: bool) {
+    pub(super) fn update_spending(&mut self, row: &Spending, adding: bool) {
         let Spending::Charge(charge) = row else { return };
-        let (lines, tokens) = self.billed.entry(charge.project.clone()).or_default();
-        let own = u128::from(charge.usage.tokens());
-        (*lines, *tokens) = if adding { (*lines + 1, *tokens + own) } else { (*lines - 1, *tokens - own) };
-        if *lines == 0 {
+        let (charge_count, tokens) = self.billed.entry(charge.project.clone()).or_default();
+        let charged_tokens = u128::from(charge.usage.tokens());
+        (*charge_count, *tokens) = if adding {
+            (*charge_count + 1, *tokens + charged_tokens)
+        } else {
+            (*charge_count - 1, *tokens - charged_tokens)
+        };
+        if *charge_count == 0 {
             self.billed.remove(&charge.project);
         }
     }
 
-    pub(super) fn segment(&mut self, segment: &SegmentRecord, adding: bool) {
+    /// Updates the totals of the event log for one segment, which is a range of consecutive events.
+    pub(super) fn update_segment(&mut self, segment: &SegmentRecord, adding: bool) {
         let count = u64::from(segment.count);
         if adding {
             self.events.count += count;

@@ -1,11 +1,15 @@
 //! `State` holds all replicated rows and the indexes derived from them. This file has its read methods; [`State::put`] and
 //! [`State::remove`] are the only ways to change it.
 //!
+//! - A *node* is a member of the Raft cluster. A *host* is a machine that runs commands for the cluster, and a *runner* is one
+//!   such command. A runner is *live* until it has ended. A *session* is one conversation with a coding agent.
 //! - The *digest* is a hash over all rows, by which nodes check that their states are equal.
-//! - A *recovery* is a restore from a backup, or a forced recovery of a lost quorum. Each raises a number, the cluster's *incarnation*.
+//! - A *recovery* is a restore from a backup, or a forced reset of the membership after the quorum was lost. Each recovery
+//!   increments the cluster's *incarnation* number.
 //! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the log.
-//! - A *slot* is a unit of a host's capacity. A runner takes one by default.
+//! - A *slot* is a unit of a host's capacity. A runner takes one slot by default.
 //! - A *dedup row* holds a recent request id with its reply, so that a retried request takes effect only once.
+//! - An *actor* is the sender of a request: a node, a host, a user or the system itself.
 //! - To *trim* is to delete old rows that are no longer needed.
 
 mod channels;
@@ -28,7 +32,7 @@ use crate::channel::ChannelRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
-use crate::history::HistoryRecord;
+use crate::history::ExportRecord;
 use crate::host::HostRecord;
 use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
@@ -54,22 +58,24 @@ pub struct State {
     nodes: BTreeMap<NodeId, Arc<NodeRecord>>,
     users: BTreeMap<UserName, UserRecord>,
     hosts: BTreeMap<HostId, Arc<HostRecord>>,
-    /// The credentials of nodes, hosts and users, by the hash of the public key or secret.
+    /// The credentials of nodes, hosts and users, by the hash of the public key (or of the secret, for a bearer token).
     keys: BTreeMap<SpkiHash, KeyRecord>,
     tokens: BTreeMap<TokenId, Arc<TokenRecord>>,
     projects: BTreeMap<ProjectName, Arc<ProjectRecord>>,
     runners: BTreeMap<RunnerId, Arc<RunnerRecord>>,
     /// Keyed by request id first: nearly all ids differ, so the actors rarely need comparing.
     dedup: BTreeMap<(Uuid, Actor), Arc<DedupRecord>>,
-    /// The sizes and bounds of runs of consecutive events. The events themselves are not part of this struct.
+    /// The event log is divided into segments of consecutive events. This holds a summary of each segment, keyed by the id of its
+    /// first event. It does not hold the events themselves.
     segments: BTreeMap<EventId, SegmentRecord>,
     /// How far the events have been exported to Postgres and RabbitMQ.
-    history: Option<Arc<HistoryRecord>>,
+    history: Option<Arc<ExportRecord>>,
     sessions: BTreeMap<Uuid, Arc<SessionRecord>>,
     /// Keyed by the holder (a person or a project) and the name.
     secrets: BTreeMap<(String, String), Arc<SecretRecord>>,
+    /// Launches of runners that are to happen later, once or repeatedly.
     schedules: BTreeMap<String, Arc<ScheduleRecord>>,
-    /// Budgets and the usage of models.
+    /// Budgets, and what has been spent on language models. Each key begins with the kind of row, such as `budget`.
     spending: BTreeMap<String, Arc<Spending>>,
     /// What coding agents have asked people.
     questions: inbox::Questions,
@@ -89,14 +95,14 @@ impl State {
         Self::default()
     }
 
-    /// Rebuilt from persisted rows, in any order; indexes and digest are derived.
+    /// Builds the state, with its indexes and digest, from persisted rows in any order.
     #[must_use]
     pub fn from_rows(rows: impl IntoIterator<Item = Row>) -> Self {
         let mut state = Self::new();
         for mut row in rows {
             if let Row::Runner(runner) = &mut row {
-                // The runners of one launch share one copy of their spec, to save memory.
-                state.share_with_launch(runner);
+                // Runners that were launched by the same request share one copy of their settings, to save memory.
+                state.share_spec_within_launch(runner);
             }
             state.lazy_digest.add_row(&row);
             state.put(row).iter().for_each(|old| state.lazy_digest.subtract_row(old));
@@ -153,7 +159,7 @@ impl State {
         for row in rows {
             digest.add(&row);
         }
-        digest.value()
+        digest.to_bytes()
     }
 
     /// The cluster's own row, or `None` before the cluster is created.
@@ -162,13 +168,14 @@ impl State {
         self.cluster.as_deref()
     }
 
-    /// Whether the cluster version is at least `since`, so that every node supports that version's features (rule P22).
+    /// Whether the cluster version is at least `version`. The cluster version selects the features in force, and is raised only
+    /// when every node supports them (rule P22).
     #[must_use]
-    pub fn is_at(&self, since: u32) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.version >= since)
+    pub fn is_version_at_least(&self, version: u32) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.version >= version)
     }
 
-    /// The number of the current incarnation; 0 before init (rule P1).
+    /// The number of the current incarnation; 0 before the cluster is created (rule P1).
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.n)
@@ -186,7 +193,7 @@ impl State {
         self.clock().now
     }
 
-    /// Control-plane nodes, removed ones included.
+    /// All nodes, removed ones included.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values().map(Arc::as_ref)
     }
@@ -208,7 +215,7 @@ impl State {
         self.users.get(name)
     }
 
-    /// Hosts by id, removed ones included until they are trimmed.
+    /// All hosts in id order, removed ones included until they are trimmed.
     pub fn hosts(&self) -> impl ExactSizeIterator<Item = &HostRecord> {
         self.hosts.values().map(Arc::as_ref)
     }
@@ -219,25 +226,26 @@ impl State {
         self.hosts.get(&id).map(Arc::as_ref)
     }
 
-    /// The host of this name that is not removed.
+    /// The host with this name. Removed hosts are ignored.
     #[must_use]
     pub fn host_named(&self, name: &HostName) -> Option<&HostRecord> {
         self.index.hosts_by_name.get(name).and_then(|id| self.hosts.get(id).map(Arc::as_ref))
     }
 
-    /// A host's load; empty for an unknown host.
+    /// How much of a host's capacity its runners use; empty for an unknown host.
     #[must_use]
     pub fn host_load(&self, id: HostId) -> HostLoad {
         self.index.loads.get(&id).cloned().unwrap_or_default()
     }
 
-    /// Hosts that take new runners, the one with the most free slots first. They are ready, and no operator has cordoned them off.
-    pub fn placeable(&self) -> impl Iterator<Item = (&HostRecord, HostLoad)> {
+    /// The hosts that accept new runners, sorted by free slots, most first. A host accepts new runners if it is ready and an
+    /// operator has not closed it to them.
+    pub fn placeable_hosts(&self) -> impl Iterator<Item = (&HostRecord, HostLoad)> {
         let hosts = self.index.placeable.iter().rev();
         hosts.filter_map(|(_, id)| Some((self.hosts.get(id).map(Arc::as_ref)?, self.host_load(*id))))
     }
 
-    /// Free slots of all hosts that take new runners.
+    /// The total free slots of all hosts that accept new runners.
     #[must_use]
     pub const fn free_slots(&self) -> u64 {
         self.index.free_slots
@@ -249,41 +257,42 @@ impl State {
         self.index.queued_slots
     }
 
-    /// The hosts that have not sent the list of their runners since the last recovery (rule P30).
-    pub fn unlisted_hosts(&self) -> impl ExactSizeIterator<Item = HostId> + '_ {
+    /// After a recovery, each host must send the full list of its runners (rule P30). These hosts have not sent it yet.
+    pub fn hosts_without_runner_list(&self) -> impl ExactSizeIterator<Item = HostId> + '_ {
         self.index.unlisted.iter().copied()
     }
 
     /// The number of hosts that are not removed.
     #[must_use]
-    pub fn hosts_present(&self) -> usize {
+    pub fn present_host_count(&self) -> usize {
         self.index.hosts_by_name.len()
     }
 
-    /// Registered keys, removed ones included.
+    /// The registered credentials (public keys and bearer tokens), removed ones included.
     pub fn keys(&self) -> impl Iterator<Item = &KeyRecord> {
         self.keys.values()
     }
 
-    /// A registered key.
+    /// The registered credential with this hash.
     #[must_use]
-    pub fn key(&self, spki: &SpkiHash) -> Option<&KeyRecord> {
-        self.keys.get(spki)
+    pub fn key(&self, hash: &SpkiHash) -> Option<&KeyRecord> {
+        self.keys.get(hash)
     }
 
-    /// The keys of an identity, removed ones included.
+    /// The credentials of one node, host or user, removed ones included.
     pub fn keys_of<'a>(&'a self, identity: &Actor) -> impl Iterator<Item = &'a KeyRecord> + use<'a> {
         let range = (identity.clone(), [0; 32])..=(identity.clone(), [0xff; 32]);
-        self.index.keys_by_identity.range(range).filter_map(|(_, spki)| self.keys.get(spki))
+        self.index.keys_by_identity.range(range).filter_map(|(_, hash)| self.keys.get(hash))
     }
 
-    /// The keys of all nodes. This includes removed keys, and those reserved for a node that will restore a backup.
+    /// The public keys of all nodes. This includes removed keys, and keys registered in advance for a node that will restore a
+    /// backup.
     pub fn node_keys(&self) -> impl Iterator<Item = &KeyRecord> {
         let range = (Actor::Node(NodeId(0)), [0; 32])..=(Actor::Node(NodeId(u64::MAX)), [0xff; 32]);
-        self.index.keys_by_identity.range(range).filter_map(|(_, spki)| self.keys.get(spki))
+        self.index.keys_by_identity.range(range).filter_map(|(_, hash)| self.keys.get(hash))
     }
 
-    /// Join tokens, used ones included until they are trimmed.
+    /// The tokens for joining the cluster, used ones included until they are trimmed.
     pub fn tokens(&self) -> impl ExactSizeIterator<Item = &TokenRecord> {
         self.tokens.values().map(Arc::as_ref)
     }
@@ -294,7 +303,7 @@ impl State {
         self.tokens.get(&id).map(Arc::as_ref)
     }
 
-    /// Projects by name.
+    /// All projects, in name order.
     pub fn projects(&self) -> impl ExactSizeIterator<Item = &ProjectRecord> {
         self.projects.values().map(Arc::as_ref)
     }
@@ -305,32 +314,33 @@ impl State {
         self.projects.get(name).map(Arc::as_ref)
     }
 
-    /// The number of a project's runners that count against its quota.
+    /// The number of a project's runners that are *admitted*: they count against the project's quota, its limit on what runs at
+    /// once.
     #[must_use]
-    pub fn admitted(&self, project: &ProjectName) -> u32 {
+    pub fn admitted_runner_count(&self, project: &ProjectName) -> u32 {
         self.index.projects.get(project).map_or(0, |project| project.admitted)
     }
 
-    /// The number of a project's runners that have not ended, including those that wait for quota.
+    /// The number of a project's live runners, including those that are not admitted yet.
     #[must_use]
-    pub fn live(&self, project: &ProjectName) -> usize {
+    pub fn live_runner_count_of(&self, project: &ProjectName) -> usize {
         self.index.projects.get(project).map_or(0, |project| project.live.len())
     }
 
-    /// Runners by id, ended ones until they are trimmed.
+    /// All runners in id order, ended ones included until they are trimmed.
     pub fn runners(&self) -> impl ExactSizeIterator<Item = &RunnerRecord> {
         self.runners.values().map(Arc::as_ref)
     }
 
-    /// Runners from this id on, by id.
+    /// The runners in id order, beginning at the id `first`.
     pub fn runners_from(&self, first: RunnerId) -> impl Iterator<Item = &RunnerRecord> {
         self.runners.range(first..).map(|(_, runner)| runner.as_ref())
     }
 
-    /// The number of runners that have not ended.
+    /// The number of live runners.
     #[must_use]
-    pub fn live_runners(&self) -> usize {
-        self.runners.len() - self.index.ended
+    pub fn live_runner_count(&self) -> usize {
+        self.runners.len() - self.index.ended_count
     }
 
     /// A runner.
@@ -339,17 +349,17 @@ impl State {
         self.runners.get(&id).map(Arc::as_ref)
     }
 
-    /// Runners of a project that are not ended, by id.
-    pub fn runners_of<'a>(
+    /// The live runners of a project, in id order.
+    pub fn live_runners_of<'a>(
         &'a self,
         project: &ProjectName,
     ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
         // All zeros give the lowest possible id.
-        self.runners_of_from(project, RunnerId::from_random([0; RunnerId::LENGTH]))
+        self.live_project_runners_from(project, RunnerId::from_random([0; RunnerId::LENGTH]))
     }
 
-    /// Like [`Self::runners_of`], beginning at the id `first`.
-    pub fn runners_of_from<'a>(
+    /// Like [`Self::live_runners_of`], beginning at the id `first`.
+    pub fn live_project_runners_from<'a>(
         &'a self,
         project: &ProjectName,
         first: RunnerId,
@@ -359,38 +369,41 @@ impl State {
         ids.filter_map(|id| self.runners.get(id).map(Arc::as_ref))
     }
 
-    /// The runners that use a host's capacity: they are placed there, or have ended there without proof that their processes are gone.
+    /// The runners that use a host's capacity: they are placed there, or have ended there without proof that their processes are
+    /// gone.
     pub fn runners_on(&self, host: HostId) -> impl Iterator<Item = &RunnerRecord> {
         let ids = self.index.runners_by_host.get(&host).into_iter().flatten();
         ids.filter_map(|id| self.runners.get(id).map(Arc::as_ref))
     }
 
-    /// The pending runners that their project's quota has admitted and that wait for a host, oldest first.
+    /// The runners that fit within their project's quota and are waiting for a host, oldest first.
     pub fn queue(&self) -> impl ExactSizeIterator<Item = RunnerId> + '_ {
         self.index.queue.iter().map(|(_, id)| *id)
     }
 
-    /// Queued runners that are still in their back-off, the pause before a restart, at cluster time `now`. Each comes with the time at
-    /// which its back-off ends, earliest first.
-    pub fn backing_off(&self, now: Millis) -> impl Iterator<Item = (Millis, RunnerId)> + '_ {
+    /// The queued runners that are still in their back-off (the pause before a restart) at cluster time `now`. Each runner comes
+    /// with the time at which its back-off ends, earliest first.
+    pub fn runners_in_back_off(&self, now: Millis) -> impl Iterator<Item = (Millis, RunnerId)> + '_ {
         let later =
             self.index.backing_off.range((now.plus(1), RunnerId::from_random([0; RunnerId::LENGTH]))..);
-        let bound = now.plus(BACKOFF_MAX_MS);
-        later.take_while(move |(until, _)| *until <= bound).copied()
+        // If a back-off ends more than `BACKOFF_MAX_MS` from now, the clock was set back. Such a back-off is ignored (rule P4).
+        let latest_end = now.plus(BACKOFF_MAX_MS);
+        later.take_while(move |(until, _)| *until <= latest_end).copied()
     }
 
-    /// Ended runners whose process tree is proven gone, earliest end first.
-    pub fn ended(&self) -> impl ExactSizeIterator<Item = (Millis, RunnerId)> + '_ {
+    /// The *settled* runners: those that have ended and whose processes are proven to be gone. Each runner comes with the time at
+    /// which it ended, earliest first.
+    pub fn settled_runners(&self) -> impl ExactSizeIterator<Item = (Millis, RunnerId)> + '_ {
         self.index.ended_settled.iter().copied()
     }
 
-    /// How many runners are shown to people as being in this state.
+    /// The number of runners whose displayed state is `state`.
     #[must_use]
-    pub const fn count(&self, state: ShownState) -> u32 {
-        self.index.counts[state as usize]
+    pub const fn runner_count_in(&self, state: ShownState) -> u32 {
+        self.index.runner_counts[state as usize]
     }
 
-    /// Sessions by id, including deleted ones whose data the nodes have yet to delete.
+    /// All sessions in id order, including deleted ones whose data the nodes have yet to delete.
     pub fn sessions(&self) -> impl Iterator<Item = &SessionRecord> {
         self.sessions.values().map(Arc::as_ref)
     }
@@ -401,7 +414,7 @@ impl State {
         self.sessions.get(&id).map(Arc::as_ref)
     }
 
-    /// The secrets of one person or project, by name.
+    /// The secrets of one person or project, in name order.
     pub fn secrets_of(&self, holder: String) -> impl Iterator<Item = &SecretRecord> {
         let from = self.secrets.range((holder.clone(), String::new())..);
         from.map(|(_, secret)| secret.as_ref()).take_while(move |secret| secret.holder == holder)
@@ -416,32 +429,34 @@ impl State {
         from.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| row.as_ref())
     }
 
-    /// The spending rows from the key `first` on.
+    /// The spending rows in key order, beginning at the key `first`.
     pub(crate) fn spending_from(&self, first: String) -> impl Iterator<Item = &Arc<Spending>> {
         self.spending.range(first..).map(|(_, row)| row)
     }
 
-    /// Each project that has spent model tokens, with its total.
+    /// Each project that has used language-model tokens, with the number of tokens.
     pub fn billed_tokens(&self) -> impl Iterator<Item = (&str, u64)> {
         let all = self.index.billed.iter();
-        all.map(|(project, (_, tokens))| (project.as_str(), u64::try_from(*tokens).unwrap_or(u64::MAX)))
+        all.map(|(project, (_charge_count, tokens))| {
+            (project.as_str(), u64::try_from(*tokens).unwrap_or(u64::MAX))
+        })
     }
 
-    /// A remembered request.
+    /// The dedup row for `actor`'s request with this id.
     #[must_use]
-    pub fn dedup(&self, actor: &Actor, request: Uuid) -> Option<&DedupRecord> {
+    pub fn dedup_row(&self, actor: &Actor, request: Uuid) -> Option<&DedupRecord> {
         self.dedup.get(&(request, actor.clone())).map(Arc::as_ref)
     }
 
     /// The number of dedup rows.
     #[must_use]
-    pub fn dedup_rows(&self) -> usize {
+    pub fn dedup_row_count(&self) -> usize {
         self.dedup.len()
     }
 
     /// The oldest dedup row, which is trimmed next.
     #[must_use]
-    pub fn oldest_dedup(&self) -> Option<&DedupRecord> {
+    pub fn oldest_dedup_row(&self) -> Option<&DedupRecord> {
         let (_, actor, request) = self.index.dedup_order.first()?;
         self.dedup.get(&(*request, actor.clone())).map(Arc::as_ref)
     }

@@ -1,45 +1,51 @@
-//! Queries for runners that wait for a host, for quota or for a point in time. The scheduler is their main user.
+//! Queries about runners that wait to start, about the resources that runners use, and about run-time limits and schedules.
+//! The scheduler is their main user. A *runner* is one command that the cluster runs.
 //!
-//! A project may have only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place. A batch
-//! is the runners of one launch that must start together.
+//! *Quotas* limit a project's number of runners, and their CPU and memory. A runner that counts towards the limit on the number
+//! is *admitted*, and holds a *quota place*. A new runner goes through these stages:
+//! 1. It is *waiting* until it gets a quota place.
+//! 2. It is then *queued* until it gets a host.
+//! 3. It is then *placed*.
 //!
-//! A project's index has two lists of pending runners: `waiting` for those without a quota place, and `queued` for those that have one
-//! and wait for a host. A runner is *placed* once it has a host.
+//! A *batch* is a set of runners that were launched together and must start together.
 
 use super::State;
 use crate::constraints::{Amounts, Group, NO_AMOUNTS};
 use crate::id::{HostId, ProjectName, RunnerId};
-use crate::queue::InOrder;
+use crate::queue::RunnersInStartOrder;
 use crate::runner::RunnerRecord;
 use crate::schedule::ScheduleRecord;
 use crate::time::Millis;
 
 impl State {
-    /// Each project with runners that wait for a host, with what its placed runners reserve (see [`Self::reserved`]) and the waiting
-    /// runners in order.
-    pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, [u128; 3], InOrder<'_>)> {
+    /// For each project that has queued runners, returns its name, its [`Self::reserved`] amounts, and its queued runners in
+    /// order.
+    pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, [u128; 3], RunnersInStartOrder<'_>)> {
         let with_queue = self.index.projects.iter().filter(|(_, usage)| !usage.queued.is_empty());
-        with_queue.map(|(name, usage)| (name, usage.placed, usage.queued.in_order()))
+        with_queue.map(|(name, usage)| (name, usage.reserved, usage.queued.in_order()))
     }
 
-    /// The countable resources, such as GPUs, held by a project's placed runners.
+    /// The countable resources, such as GPUs, that a project's placed runners hold.
     #[must_use]
     pub fn resources_held(&self, project: &ProjectName) -> &Amounts {
-        self.index.projects.get(project).map_or(&NO_AMOUNTS, |usage| &usage.named)
+        self.index.projects.get(project).map_or(&NO_AMOUNTS, |usage| &usage.countable_resources)
     }
 
-    /// The hosts that have runners of a group, ordered by id. The runners of a group are placed with regard to each other.
-    pub fn hosts_of(&self, group: &Group) -> impl Iterator<Item = HostId> {
+    /// The hosts that have at least one runner of `group`, ordered by id. A group is a named set of runners that placement rules
+    /// can refer to, for example to spread them over hosts.
+    pub fn hosts_of_group(&self, group: &Group) -> impl Iterator<Item = HostId> {
         self.index.group_hosts.get(&group.key).into_iter().flatten().copied()
     }
 
-    /// How much the placed runners hold of the resources that belong to the whole cluster instead of one host.
+    /// The amounts of shared resources that the placed runners hold. A shared resource belongs to the whole cluster instead of
+    /// one host.
     #[must_use]
     pub const fn shared_in_use(&self) -> &Amounts {
-        &self.index.shared
+        &self.index.shared_resource_use
     }
 
-    /// How much quota the placed runners of a project use, or with `None` those of all projects. Indexed by [`crate::quota::Resource`].
+    /// How much quota the placed runners of `project` use. If `project` is `None`, this is the sum over all projects. The array
+    /// is `[runners, thousandths of a CPU core, bytes of memory]`, in the order of [`crate::quota::Resource`].
     #[must_use]
     pub fn quota_use(&self, project: Option<&ProjectName>) -> [u128; 3] {
         project.map_or(self.index.quota_use, |project| {
@@ -47,10 +53,11 @@ impl State {
         })
     }
 
-    /// Slots, milli CPU and bytes that the placed runners of a project reserve on hosts.
+    /// What the placed runners of a project reserve on hosts, as `[slots, thousandths of a CPU core, bytes of memory]`. A slot is
+    /// a unit of room on a host; by default a runner takes one.
     #[must_use]
     pub fn reserved(&self, project: &ProjectName) -> [u128; 3] {
-        self.index.projects.get(project).map_or([0; 3], |usage| usage.placed)
+        self.index.projects.get(project).map_or([0; 3], |usage| usage.reserved)
     }
 
     /// Runners that wait for a quota place, in order.
@@ -58,17 +65,19 @@ impl State {
         self.index.projects.get(project).into_iter().flat_map(|usage| usage.waiting.in_order())
     }
 
-    /// The runner that gets the next free quota place. A partly admitted batch is completed first, since two such batches could block each
-    /// other.
+    /// The runner that gets the next free quota place. The remaining runners of a partly admitted batch go first. Otherwise two
+    /// batches could each hold some quota places, and wait for the places that the other holds.
     pub(crate) fn next_to_admit(&self, project: &ProjectName) -> Option<&RunnerRecord> {
         let usage = self.index.projects.get(project)?;
-        let mut first_of_each_priority = usage.waiting.heads();
+        let mut first_of_each_priority = usage.waiting.first_of_each_level();
+        // A batch is partly admitted if some of its runners are already queued.
         first_of_each_priority
-            .find(|head| usage.queued.batch_of(head).next().is_some())
+            .find(|waiting| usage.queued.batch_of(waiting).next().is_some())
             .or_else(|| self.waiting(project).next())
     }
 
-    /// All runners that must be placed together with `runner`, itself included; none if it is in no batch.
+    /// The queued and waiting runners of `runner`'s batch, including `runner` itself. The result is empty if `runner` is in no
+    /// batch.
     pub fn batch_of<'a>(&'a self, runner: &'a RunnerRecord) -> impl Iterator<Item = &'a RunnerRecord> {
         let lists = self
             .index
@@ -79,16 +88,18 @@ impl State {
         lists.flat_map(|list| list.batch_of(runner))
     }
 
-    /// The queued runners for which sessions on some host have been stopped to make room.
+    /// The *nominated* runners. A queued runner is nominated when the scheduler has stopped coding-agent sessions on a host to
+    /// make room for it.
     pub fn nominated(&self) -> impl Iterator<Item = &RunnerRecord> {
         self.index.nominated.iter().filter_map(|id| self.runner(*id))
     }
 
-    /// Runners whose maximum run time is over at `now`.
+    /// Runners that have reached their maximum run time at `now`.
     pub fn overdue(&self, now: Millis) -> impl Iterator<Item = RunnerId> {
         self.index.deadlines.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
+    /// All schedules. A schedule launches runners at set times.
     pub fn schedules(&self) -> impl ExactSizeIterator<Item = &ScheduleRecord> {
         self.schedules.values().map(|row| &**row)
     }

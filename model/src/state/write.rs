@@ -1,12 +1,17 @@
-//! Inserts and removes rows of the state, and updates the indexes with them. The digest (the hash over all rows) is updated separately when
-//! a transaction commits, once for each changed row.
+//! Inserts, removes and looks up the rows of the replicated state. Each write also updates `State::index`, the lookup indexes
+//! that are derived from the rows. The *digest*, a hash over all rows, is updated separately: once for each changed row, when a
+//! transaction commits.
+//!
+//! Some kinds of row have names that need explaining. A `Runner` is a command that the cluster runs on a host. A `Channel` is a
+//! destination for notifications. A `Key` is a public key, identified by its hash `spki`. A `Dedup` row remembers a request, so
+//! that a retry is recognized. A `Segment` is a section of the event log, and `History` tracks the export of those events.
 
 use std::sync::Arc;
 
 use super::State;
 use crate::row::{Row, RowKey};
 
-/// The values for the parameter `adding` of `index_row`.
+/// The values for the parameter `adding` of `update_indexes`.
 const ADDING: bool = true;
 const REMOVING: bool = false;
 
@@ -44,8 +49,8 @@ impl State {
                 self.secrets.insert((row.holder.clone(), row.name.clone()), row).map(Row::Secret)
             }
         };
-        old.iter().for_each(|old| self.index_row(old, REMOVING));
-        self.index_row(&new, ADDING);
+        old.iter().for_each(|old| self.update_indexes(old, REMOVING));
+        self.update_indexes(&new, ADDING);
         old
     }
 
@@ -82,7 +87,7 @@ impl State {
             }
         };
         if let Some(row) = &old {
-            self.index_row(row, REMOVING);
+            self.update_indexes(row, REMOVING);
         }
         old
     }
@@ -113,22 +118,25 @@ impl State {
         }
     }
 
-    /// Records a changed row for the digest. `before` and `now` are its old and new content; `None` means that it is absent.
-    pub(crate) fn record_digest_change(&mut self, key: &RowKey, before: Option<Row>, now: Option<&Row>) {
-        self.lazy_digest.changed(key, before, now);
+    /// Records a changed row for the digest. `before` and `after` are the row's old and new content; `None` means that
+    /// the row does not exist.
+    pub(crate) fn record_digest_change(&mut self, key: &RowKey, before: Option<Row>, after: Option<&Row>) {
+        self.lazy_digest.record_change(key, before, after);
     }
 
     /// Whether the derived indexes equal those rebuilt from the rows.
-    pub(crate) fn index_is_exact(&self) -> bool {
+    pub(crate) fn indexes_match_rows(&self) -> bool {
         Self::from_rows(self.rows()).index == self.index
     }
 
-    /// Adds a row to the derived indexes, or takes it out of them if `adding` is false.
-    fn index_row(&mut self, row: &Row, adding: bool) {
+    /// Adds a row to the derived indexes, or takes it out of them if `adding` is false. The indexes of hosts and of runner
+    /// names are not handled here: `put` and `remove` update them directly.
+    fn update_indexes(&mut self, row: &Row, adding: bool) {
         match row {
             Row::Runner(runner) => {
-                // A runner's change affects its host's free capacity, so the host is taken out of the index and then added again.
-                let host = runner.occupies().and_then(|id| self.hosts.get(&id).map(Arc::as_ref));
+                // Hosts are indexed by their free capacity, which this runner affects. So take its host out of the indexes, and
+                // add the host again afterwards.
+                let host = runner.occupied_host().and_then(|id| self.hosts.get(&id).map(Arc::as_ref));
                 self.index.remove_host(host);
                 if adding {
                     self.index.add_runner(runner)
@@ -137,10 +145,10 @@ impl State {
                 }
                 self.index.add_host(host);
             }
-            Row::Key(key) => self.index.key(key, adding),
-            Row::Dedup(dedup) => self.index.dedup(dedup, adding),
-            Row::Segment(segment) => self.index.segment(segment, adding),
-            Row::Spending(row) => self.index.spending(row, adding),
+            Row::Key(key) => self.index.update_key(key, adding),
+            Row::Dedup(dedup) => self.index.update_dedup(dedup, adding),
+            Row::Segment(segment) => self.index.update_segment(segment, adding),
+            Row::Spending(row) => self.index.update_spending(row, adding),
             Row::Cluster(_)
             | Row::Clock(_)
             | Row::Node(_)

@@ -13,14 +13,14 @@ use stratavore_model::command::{
     RemoveHost, Report, Restart, Selector, SetMaintenance, SetQuota,
 };
 use stratavore_model::{
-    Actor, Changes, Command, Covered, Entry, Epoch, EventKind, Fence, HostFacts, HostId, ID_ALPHABET,
-    LeaseSettings, LogPosition, Millis, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, ObservedKey,
-    OnDisconnect, Outcome, ProjectRecord, Rejected, Reply, RestartPolicy, Role, RunnerId, RunnerSpec,
-    RunnerState, SecretBytes, SpkiHash, State, TokenId, apply, invariant, query,
+    Actor, Changes, Command, CoveredEpoch, Entry, Epoch, EventKind, HostFacts, HostId, ID_ALPHABET,
+    KillMechanism, LeaseSettings, LogPosition, Millis, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId,
+    ObservedKey, OnDisconnect, Outcome, ProjectRecord, Rejected, Reply, RestartPolicy, Role, RunnerId,
+    RunnerSpec, RunnerState, SecretBytes, SpkiHash, State, TokenId, apply, invariant, query,
 };
 use uuid::Uuid;
 
-/// A state with its log.
+/// The state of a test cluster, and the log of entries that were applied to it.
 #[derive(Debug, Clone)]
 pub(crate) struct Lab {
     pub(crate) state: State,
@@ -32,7 +32,7 @@ pub(crate) struct Lab {
     /// The term that the leader's own entries carry; `None` means the current term.
     pub(crate) entry_term: Option<u64>,
     /// Whether to check the invariants after each entry. Off in tests for which that takes too long.
-    pub(crate) checked: bool,
+    pub(crate) checks_invariants: bool,
     /// The entry at position n has log index n + 1.
     pub(crate) log: Vec<Entry>,
     ids: u64,
@@ -56,17 +56,17 @@ pub(crate) fn init() -> Command {
     }))
 }
 
-/// A cluster of an older version, on a program that knows the newest.
-pub(crate) fn founded_at(version: u32) -> Lab {
+/// A cluster at an older cluster version, whose node supports the newest version.
+pub(crate) fn lab_at_cluster_version(version: u32) -> Lab {
     founded_by(version, NEWEST_CLUSTER_VERSION)
 }
 
-/// The same, on a program that knows versions up to `max_version`.
+/// A cluster at cluster version `version`, whose node supports versions up to `max_version`.
 pub(crate) fn founded_by(version: u32, max_version: u32) -> Lab {
-    let Command::InitCluster(mut init) = init() else { panic!("not the first command") };
+    let Command::InitCluster(mut init) = init() else { panic!("expected InitCluster") };
     (init.version, init.node_max_version) = (version, max_version);
     let mut lab = Lab::empty();
-    lab.system(Command::InitCluster(init)).unwrap();
+    lab.apply_as_system(Command::InitCluster(init)).unwrap();
     lab
 }
 
@@ -74,7 +74,7 @@ impl Lab {
     /// A cluster with node 1 and the user `admin`.
     pub(crate) fn new() -> Self {
         let mut lab = Self::empty();
-        lab.system(init()).unwrap();
+        lab.apply_as_system(init()).unwrap();
         lab
     }
 
@@ -86,7 +86,7 @@ impl Lab {
             term: 3,
             now: Millis(1_700_000_000_000),
             entry_term: None,
-            checked: true,
+            checks_invariants: true,
             log: Vec::new(),
             ids: 0,
         }
@@ -101,7 +101,7 @@ impl Lab {
         self.index += 1;
         let at = LogPosition { index: self.index, term: self.term };
         self.log.push(entry.clone());
-        let before = self.checked.then(|| self.state.clone());
+        let before = self.checks_invariants.then(|| self.state.clone());
         let outcome = apply(&mut self.state, &mut self.changes, at, entry);
         if let Some(before) = before {
             assert_eq!(invariant::check_step(&before, &self.state, &outcome.events), [], "by {entry:?}");
@@ -110,11 +110,11 @@ impl Lab {
         outcome
     }
 
-    pub(crate) fn system(&mut self, command: Command) -> Result<Reply, Rejected> {
+    pub(crate) fn apply_as_system(&mut self, command: Command) -> Result<Reply, Rejected> {
         self.apply(Actor::System, None, command).reply.into_result()
     }
 
-    pub(crate) fn user(&mut self, command: Command) -> Result<Reply, Rejected> {
+    pub(crate) fn apply_as_admin(&mut self, command: Command) -> Result<Reply, Rejected> {
         self.apply(admin(), None, command).reply.into_result()
     }
 
@@ -126,7 +126,7 @@ impl Lab {
         self.apply(Actor::Host(host), None, command).reply.into_result()
     }
 
-    pub(crate) fn pass(&mut self, ms: u64) {
+    pub(crate) fn advance_clock(&mut self, ms: u64) {
         self.now = self.now.plus(ms);
     }
 
@@ -137,7 +137,7 @@ impl Lab {
     /// A new id of ten characters.
     fn fresh_id(&mut self) -> String {
         self.ids += 1;
-        // Multiplied so that prefixes differ early.
+        // The multiplication makes consecutive ids differ in their first characters.
         let scattered = self.ids.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (0..10).map(|at| char::from(ID_ALPHABET[(scattered >> (5 * at) & 31) as usize])).collect()
     }
@@ -158,17 +158,17 @@ impl Lab {
     }
 
     /// A fresh uuid v7 made `ago_ms` ago.
-    pub(crate) fn v7(&mut self, ago_ms: u64) -> Uuid {
+    pub(crate) fn request_id_with_age(&mut self, ago_ms: u64) -> Uuid {
         self.ids += 1;
-        let minted = u128::from(self.now.minus(ago_ms).0) << 80;
-        Uuid::from_u128(minted | 7 << 76 | 2 << 62 | u128::from(self.ids))
+        let time_bits = u128::from(self.now.minus(ago_ms).0) << 80;
+        Uuid::from_u128(time_bits | 7 << 76 | 2 << 62 | u128::from(self.ids))
     }
 }
 
 /// Projects and runners.
 impl Lab {
     pub(crate) fn create_project(&mut self, name: &str, max_runners: u32) -> Result<Reply, Rejected> {
-        self.user(Command::CreateProject(CreateProject {
+        self.apply_as_admin(Command::CreateProject(CreateProject {
             name: name.parse().unwrap(),
             path: format!("/srv/{name}"),
             command: vec!["/bin/true".into()],
@@ -184,7 +184,7 @@ impl Lab {
     }
 
     pub(crate) fn set_quota(&mut self, name: &str, max_runners: u32) -> Result<Reply, Rejected> {
-        self.user(Command::SetQuota(SetQuota { project: name.parse().unwrap(), max_runners }))
+        self.apply_as_admin(Command::SetQuota(SetQuota { project: name.parse().unwrap(), max_runners }))
     }
 
     pub(crate) fn launch_command(&mut self, project: &str, count: usize) -> Launch {
@@ -199,7 +199,7 @@ impl Lab {
 
     pub(crate) fn launch(&mut self, project: &str, count: usize) -> Vec<RunnerId> {
         let launch = self.launch_command(project, count);
-        match self.user(Command::Launch(launch)) {
+        match self.apply_as_admin(Command::Launch(launch)) {
             Ok(Reply::Launched { runners, .. }) => runners,
             other => panic!("{other:?}"),
         }
@@ -212,7 +212,7 @@ impl Lab {
 
     pub(crate) fn assign(&mut self, runner: RunnerId, host: HostId) -> Result<Epoch, String> {
         let assign = Command::Assign(Assign { placements: vec![Placement { runner, host }] });
-        match self.system(assign) {
+        match self.apply_as_system(assign) {
             Ok(Reply::Assigned { placed, .. }) if !placed.is_empty() => Ok(placed[0].1),
             Ok(Reply::Assigned { refused, .. }) => Err(refused[0].reason.clone()),
             Ok(other) => panic!("{other:?}"),
@@ -222,25 +222,25 @@ impl Lab {
 
     pub(crate) fn kill(&mut self, runners: &[RunnerId], force: bool) -> Result<Reply, Rejected> {
         let selector = Selector::Runners(runners.iter().map(ToString::to_string).collect());
-        self.user(Command::Kill(Kill { selector, force }))
+        self.apply_as_admin(Command::Kill(Kill { selector, force }))
     }
 
     pub(crate) fn restart(&mut self, runner: RunnerId) -> Result<Reply, Rejected> {
-        self.user(Command::Restart(Restart { runner: runner.to_string() }))
+        self.apply_as_admin(Command::Restart(Restart { runner: runner.to_string() }))
     }
 }
 
 /// Hosts.
 impl Lab {
     /// A host that joined and connected, with the boot id `boot-<name>`.
-    pub(crate) fn host(&mut self, name: &str, slots: u32) -> HostId {
+    pub(crate) fn add_connected_host(&mut self, name: &str, slots: u32) -> HostId {
         let host = self.join_host(name, slots);
         self.connect(host, &format!("boot-{name}"), 1, vec![]);
         host
     }
 
     pub(crate) fn join_host(&mut self, name: &str, slots: u32) -> HostId {
-        let token = self.token(Role::Host);
+        let token = self.create_token(Role::Host);
         let id = self.fresh_host_id();
         let joiner =
             Joiner::Host { id, name: Some(name.parse().unwrap()), labels: Default::default(), slots };
@@ -262,7 +262,7 @@ impl Lab {
             cpu_milli: 4000,
             memory_bytes: 1 << 30,
             features: vec!["pidns".into()],
-            fence: Fence::PidNamespace,
+            fence: KillMechanism::PidNamespace,
         };
         HostConnect {
             host,
@@ -276,7 +276,7 @@ impl Lab {
         }
     }
 
-    /// Connects as an agent that has received every order so far.
+    /// Connects as an agent that has received every request to start a runner so far.
     pub(crate) fn connect(
         &mut self,
         host: HostId,
@@ -303,7 +303,7 @@ impl Lab {
         }
     }
 
-    pub(crate) fn observed(
+    pub(crate) fn build_observation(
         &self,
         runner: RunnerId,
         epoch: Epoch,
@@ -319,7 +319,7 @@ impl Lab {
             exit: None,
             reason: String::new(),
             started_at: Some(self.now),
-            fence: Fence::PidNamespace,
+            fence: KillMechanism::PidNamespace,
         }
     }
 
@@ -341,14 +341,14 @@ impl Lab {
         }
     }
 
-    pub(crate) fn unreachable(&mut self, host: HostId) -> Result<Reply, Rejected> {
+    pub(crate) fn mark_unreachable(&mut self, host: HostId) -> Result<Reply, Rejected> {
         let host_epoch = self.state.host(host).unwrap().host_epoch.unwrap();
-        self.system(Command::HostUnreachable(HostUnreachable { host, host_epoch }))
+        self.apply_as_system(Command::HostUnreachable(HostUnreachable { host, host_epoch }))
     }
 
     pub(crate) fn reachable(&mut self, host: HostId) -> Result<Reply, Rejected> {
         let host_epoch = self.state.host(host).unwrap().host_epoch.unwrap();
-        self.system(Command::HostReachable(HostReachable { host, host_epoch }))
+        self.apply_as_system(Command::HostReachable(HostReachable { host, host_epoch }))
     }
 
     /// Connects two hosts. A cluster's only host is never fenced, so tests of fences need two.
@@ -360,22 +360,27 @@ impl Lab {
     }
 
     /// Launches a restartable runner with this restart policy.
-    pub(crate) fn launch_policy(&mut self, restart: RestartPolicy) -> Result<RunnerId, Rejected> {
+    pub(crate) fn launch_with_policy(&mut self, restart: RestartPolicy) -> Result<RunnerId, Rejected> {
         let mut launch = self.launch_command("web", 1);
         (launch.spec.on_disconnect, launch.spec.restart) = (OnDisconnect::Stop, restart);
         let runner = launch.ids[0];
-        self.user(Command::Launch(launch)).map(|_| runner)
+        self.apply_as_admin(Command::Launch(launch)).map(|_| runner)
     }
 
-    /// A runner of this policy, placed on `host` and, if `running`, known to run.
-    pub(crate) fn placed(&mut self, host: HostId, policy: OnDisconnect, running: bool) -> (RunnerId, Epoch) {
+    /// Launches a runner with this disconnect policy and places it on `host`. If `running`, the host reports it as running.
+    pub(crate) fn place_runner(
+        &mut self,
+        host: HostId,
+        policy: OnDisconnect,
+        running: bool,
+    ) -> (RunnerId, Epoch) {
         let mut launch = self.launch_command("web", 1);
         launch.spec.on_disconnect = policy;
         let runner = launch.ids[0];
-        self.user(Command::Launch(launch)).unwrap();
+        self.apply_as_admin(Command::Launch(launch)).unwrap();
         let epoch = self.assign(runner, host).unwrap();
         if running {
-            self.report(host, vec![self.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+            self.report(host, vec![self.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
         }
         (runner, epoch)
     }
@@ -386,11 +391,11 @@ impl Lab {
         FenceHost { host, host_epoch, waited_ms, runners: self.covered(runners) }
     }
 
-    /// These runners in their present epochs.
-    pub(crate) fn covered(&self, runners: &[RunnerId]) -> Vec<Covered> {
+    /// Pairs each runner with its current epoch, as a fence command needs them.
+    pub(crate) fn covered(&self, runners: &[RunnerId]) -> Vec<CoveredEpoch> {
         let epoch = |id: &RunnerId| self.state.runner(*id).and_then(|runner| runner.epoch);
         let none = Epoch { incarnation: 0, index: 0 };
-        runners.iter().map(|id| Covered { runner: *id, epoch: epoch(id).unwrap_or(none) }).collect()
+        runners.iter().map(|id| CoveredEpoch { runner: *id, epoch: epoch(id).unwrap_or(none) }).collect()
     }
 
     pub(crate) fn fence(
@@ -400,33 +405,39 @@ impl Lab {
         runners: &[RunnerId],
     ) -> Result<Vec<RunnerId>, Rejected> {
         let fence = self.fence_command(host, waited_ms, runners);
-        fenced(self.system(Command::FenceHost(fence)))
+        fenced(self.apply_as_system(Command::FenceHost(fence)))
     }
 
     pub(crate) fn confirm_reboot(&mut self, host: HostId, waited_ms: u64) -> Result<Vec<RunnerId>, Rejected> {
-        let waiting = query::reboot_waiting(&self.state, host);
-        let runners = waiting.iter().map(|line| Covered { runner: line.runner, epoch: line.epoch }).collect();
+        let waiting = query::runners_of_earlier_boots(&self.state, host);
+        let runners =
+            waiting.iter().map(|line| CoveredEpoch { runner: line.runner, epoch: line.epoch }).collect();
         let rebooted = self.state.host(host).unwrap().rebooted;
         let host_epoch = rebooted.map_or(Epoch { incarnation: 0, index: 0 }, |reboot| reboot.old);
-        fenced(self.system(Command::ConfirmReboot(ConfirmReboot { host, host_epoch, waited_ms, runners })))
+        fenced(self.apply_as_system(Command::ConfirmReboot(ConfirmReboot {
+            host,
+            host_epoch,
+            waited_ms,
+            runners,
+        })))
     }
 
-    pub(crate) fn lease_bounded(&mut self, host: HostId) -> Result<Reply, Rejected> {
+    pub(crate) fn confirm_normal_deadlines(&mut self, host: HostId) -> Result<Reply, Rejected> {
         let host_epoch = self.state.host(host).unwrap().host_epoch.unwrap();
         let maintenance = self.state.cluster().unwrap().maintenance.map_or(0, |newest| newest.at);
-        self.system(Command::LeaseBounded(LeaseBounded { host, host_epoch, maintenance }))
+        self.apply_as_system(Command::LeaseBounded(LeaseBounded { host, host_epoch, maintenance }))
     }
 
-    pub(crate) fn maintenance(&mut self, for_ms: u64) -> Result<Reply, Rejected> {
-        self.user(Command::SetMaintenance(SetMaintenance { for_ms }))
+    pub(crate) fn set_maintenance(&mut self, for_ms: u64) -> Result<Reply, Rejected> {
+        self.apply_as_admin(Command::SetMaintenance(SetMaintenance { for_ms }))
     }
 
     pub(crate) fn cordon(&mut self, host: &str, cordoned: bool) -> Result<Reply, Rejected> {
-        self.user(Command::CordonHost(CordonHost { host: host.into(), cordoned }))
+        self.apply_as_admin(Command::CordonHost(CordonHost { host: host.into(), cordoned }))
     }
 
     pub(crate) fn remove_host(&mut self, host: &str) -> Result<Reply, Rejected> {
-        self.user(Command::RemoveHost(RemoveHost { host: host.into(), force: true }))
+        self.apply_as_admin(Command::RemoveHost(RemoveHost { host: host.into(), force: true }))
     }
 }
 
@@ -444,10 +455,10 @@ impl Lab {
         }
     }
 
-    pub(crate) fn token(&mut self, role: Role) -> TokenId {
+    pub(crate) fn create_token(&mut self, role: Role) -> TokenId {
         let create = self.token_command(role);
         let id = create.id;
-        self.user(Command::CreateToken(create)).unwrap();
+        self.apply_as_admin(Command::CreateToken(create)).unwrap();
         id
     }
 
@@ -462,11 +473,11 @@ impl Lab {
 }
 
 /// The shortest silence, in ms, that allows a fence with the default hold (120 s plus 1 %), and one ms less.
-pub(crate) const HOLD_WAITED: u64 = 121_200;
-pub(crate) const HOLD_NOT_WAITED: u64 = 121_199;
+pub(crate) const HOLD_EXPIRED_MS: u64 = 121_200;
+pub(crate) const WAIT_JUST_TOO_SHORT_MS: u64 = 121_199;
 
 /// The shortest silence that outlasts the default lease (15 s plus 1 %).
-pub(crate) const LEASE_WAITED: u64 = 15_150;
+pub(crate) const WAIT_FOR_LEASE_MS: u64 = 15_150;
 
 fn fenced(reply: Result<Reply, Rejected>) -> Result<Vec<RunnerId>, Rejected> {
     match reply? {

@@ -38,7 +38,10 @@ impl Reference {
         }
         for (at, mine) in self.projects.iter().enumerate() {
             let theirs = state.project(&mine.name.parse().unwrap()).unwrap();
-            assert_eq!((theirs.max_runners, state.admitted(&theirs.name)), (mine.max, self.admitted(at)));
+            assert_eq!(
+                (theirs.max_runners, state.admitted_runner_count(&theirs.name)),
+                (mine.max, self.admitted(at))
+            );
         }
         let queue = self.queue();
         assert_eq!(state.queue().collect::<Vec<_>>(), queue);

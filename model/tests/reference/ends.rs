@@ -2,12 +2,12 @@
 //! cluster version 6. An epoch is one start of a runner. A runner is settled when it has ended and none of
 //! its processes is left. `at` is a runner's index in `runners`.
 
-use stratavore_model::{Lost, RestartPolicy, RunnerState};
+use stratavore_model::{LostReason, RestartPolicy, RunnerState};
 
 use super::restarts::WAITS;
 use super::{Reference, Reported, ended};
 
-/// What ended an epoch; this model only distinguishes whether it was its command.
+/// What ended an epoch: the command's own success or failure, or the loss of its host (`Machine`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Success,
@@ -25,6 +25,7 @@ impl Cause {
 type Wait = Option<u64>;
 
 impl Reference {
+    /// Ends the runner's epoch, and queues the runner again if it is to restart.
     pub(super) fn conclude(&mut self, at: usize, mut state: RunnerState, cause: Cause, now: u64) {
         let (place, wait) = (self.runners[at].host.zip(self.runners[at].epoch), self.wait(at, cause, now));
         if cause == Cause::Failure && wait.is_none() && self.gave_up(at, now) {
@@ -38,12 +39,11 @@ impl Reference {
         self.end(at, state, true);
     }
 
-    /// It is unknown whether the runner is still running, so only a person restarts it (rule P11 in
-    /// docs/protocol.md).
+    /// Ends a runner that might still be running. It does not restart unless a person asks (rule P11 in docs/protocol.md).
     pub(super) fn end_unsure(&mut self, at: usize) {
-        let over = ended(self.runners[at].state);
+        let has_ended = ended(self.runners[at].state);
         let runner = &mut self.runners[at];
-        if over {
+        if has_ended {
             (runner.settled, runner.boot) = (true, None);
         } else {
             runner.again = false;
@@ -57,15 +57,17 @@ impl Reference {
         runner.stop.is_some() && runner.again && !runner.moves
     }
 
+    /// Whether the runner was placed at least ten minutes ago (or in the future), which resets its restart counters.
     fn stable(&self, at: usize, now: u64) -> bool {
         let placed_at = self.runners[at].placed_at;
         placed_at > now || now - placed_at >= 600_000
     }
 
+    /// Whether the runner has used up the restarts that `OnFailure` allows.
     fn gave_up(&self, at: usize, now: u64) -> bool {
         let runner = &self.runners[at];
-        let asked = runner.stop.is_none() && runner.policy == RestartPolicy::OnFailure;
-        asked && runner.attempts == 3 && !self.stable(at, now)
+        let policy_applies = runner.stop.is_none() && runner.policy == RestartPolicy::OnFailure;
+        policy_applies && runner.attempts == 3 && !self.stable(at, now)
     }
 
     /// Decides whether and when the runner restarts, and updates its restart counters.
@@ -81,7 +83,7 @@ impl Reference {
             (RestartPolicy::OnFailure, Cause::Failure) => !gave_up,
             _ => false,
         };
-        // A runner that was asked to stop counts as ended by that request, as far as this model can tell.
+        // If the runner was asked to stop, this model assumes that the request ended it, unless its host was lost in a drain.
         let asked = runner.stop.is_some() && !(runner.moves && cause == Cause::Machine);
         let elsewhere =
             cause == Cause::Machine && (runner.restartable || runner.state == RunnerState::Starting);
@@ -103,15 +105,15 @@ impl Reference {
         Some(wait(runner.attempts - 1))
     }
 
-    /// Handles a host's late report of how a start ended that the cluster had assumed lost. If the runner has
-    /// not started again and the true end calls for no restart, it stays ended.
+    /// Handles a host's late report of the real outcome of an epoch that the cluster had assumed lost. If the runner is still
+    /// waiting to restart and the real outcome needs no restart, the restart is cancelled.
     pub(super) fn correct(&mut self, at: usize, seen: Reported, now: u64) {
         let runner = &self.runners[at];
         if runner.state != RunnerState::Pending || runner.involuntary == 0 {
             return;
         }
-        let mut other = self.clone();
-        if other.wait(at, Cause::of(seen.state), now).is_some() {
+        let mut trial = self.clone();
+        if trial.wait(at, Cause::of(seen.state), now).is_some() {
             return;
         }
         let (host, epoch) = self.runners[at].assumed_lost.unwrap();
@@ -122,33 +124,33 @@ impl Reference {
     }
 
     /// Updates one runner according to the list of runners that its host sends when it connects. The agent
-    /// has seen all orders up to index `upto`.
+    /// has seen all start orders up to log index `upto`.
     pub(super) fn reconcile(&mut self, host: usize, at: usize, upto: u64, list: &[Reported]) {
         let runner = &self.runners[at];
         let Some(epoch) = runner.epoch.filter(|_| runner.host == Some(host) && !ended(runner.state)) else {
             return;
         };
-        let line = list.iter().rfind(|seen| seen.runner == runner.id && seen.epoch == epoch);
-        let blank = line.is_some_and(|seen| seen.rev == 0 && !ended(seen.state));
-        let unseen = line.is_none() && epoch > upto;
+        let report = list.iter().rfind(|seen| seen.runner == runner.id && seen.epoch == epoch);
+        let not_started = report.is_some_and(|seen| seen.rev == 0 && !ended(seen.state));
+        let order_unseen = report.is_none() && epoch > upto;
         let starting = runner.state == RunnerState::Starting;
-        let missed = runner.lost.is_some_and(|lost| lost != Lost::HostUnreachable);
+        let lost_otherwise = runner.lost.is_some_and(|lost| lost != LostReason::HostUnreachable);
         let killed = runner.stop.is_some() && !runner.again;
         let (boot, host_epoch) = (runner.boot, self.hosts[host].epoch);
         let runner = &mut self.runners[at];
-        match (boot, line) {
-            (Some(_), _) if starting && (blank || (unseen && !missed)) => {
+        match (boot, report) {
+            (Some(_), _) if starting && (not_started || (order_unseen && !lost_otherwise)) => {
                 (runner.boot, runner.lost) = (None, None);
-                if unseen {
+                if order_unseen {
                     runner.epoch = host_epoch;
                 }
             }
             (Some(_), _) if killed => self.end(at, RunnerState::Failed, false),
-            (Some(_), _) => runner.lost = Some(Lost::HostRebooted),
+            (Some(_), _) => runner.lost = Some(LostReason::HostRebooted),
             (None, Some(_)) => {}
             (None, None) => {
-                let other = runner.lost.filter(|lost| *lost != Lost::HostUnreachable);
-                runner.lost = if unseen { other } else { other.or(Some(Lost::NotListed)) };
+                let other = runner.lost.filter(|lost| *lost != LostReason::HostUnreachable);
+                runner.lost = if order_unseen { other } else { other.or(Some(LostReason::NotListed)) };
             }
         }
     }

@@ -1,18 +1,20 @@
-//! The part of the naive reference model for leases, fences, reboots and ends declared by an operator. To
-//! fence a silent host is to declare its restartable runners dead, so that they can start elsewhere. Those
+//! The part of the naive reference model for leases, fences, reboots and an operator's `Declare…Dead` commands.
+//! To fence a silent host is to declare its restartable runners dead, so that they can start elsewhere. Those
 //! runners are then covered by the fence. A hold is how long a restartable runner may live without contact
 //! with the cluster. Maintenance widens (lengthens) it.
 
-use stratavore_model::{Code, HostRecord, HostState, LeaseBound, Lost, RunnerId, RunnerState};
+use stratavore_model::{Code, HostRecord, HostState, LeaseBound, LostReason, RunnerId, RunnerState};
 
 use super::ends::Cause;
 use super::{Host, Reference, ended, placed};
 
 impl Reference {
+    /// The number of hosts that have not been removed.
     pub(super) fn present(&self) -> usize {
         self.hosts.iter().filter(|host| host.state != HostState::Removed).count()
     }
 
+    /// Updates the leases after a host has joined or was removed: a cluster's only host has an unbounded lease.
     pub(crate) fn follow_host_count(&mut self) {
         let present = self.present();
         for host in self.hosts.iter_mut().filter(|host| host.state != HostState::Removed) {
@@ -25,10 +27,12 @@ impl Reference {
         }
     }
 
+    /// By how much maintenance lengthens holds at `now`, in ms.
     pub(super) fn widening(&self, now: u64) -> u64 {
         self.maintenance.filter(|(until, _)| now < *until).map_or(0, |(_, hold)| hold)
     }
 
+    /// Whether the runner is from an earlier boot of its host, and waits for `ConfirmReboot`.
     pub(super) fn waits_for_reboot(&self, at: usize) -> bool {
         let runner = &self.runners[at];
         if self.since_v6 {
@@ -36,7 +40,7 @@ impl Reference {
         }
         let Some((_, boot)) = runner.host.and_then(|host| self.hosts[host].rebooted) else { return false };
         runner.epoch.is_some_and(|epoch| epoch < boot)
-            && (runner.lost == Some(Lost::HostRebooted) || !runner.settled)
+            && (runner.lost == Some(LostReason::HostRebooted) || !runner.settled)
     }
 
     pub(super) fn may_be_fenced(&self, at: usize) -> bool {
@@ -58,6 +62,7 @@ impl Reference {
         found
     }
 
+    /// The runners that use slots on the host, sorted by id.
     pub(super) fn on(&self, host: usize) -> Vec<usize> {
         self.by_id(|at| {
             let runner = &self.runners[at];
@@ -78,12 +83,13 @@ impl Reference {
     pub(super) fn reboot(&mut self, at: usize) {
         let runner = &mut self.runners[at];
         if runner.again || (!runner.keep && runner.stop.is_none()) {
-            runner.lost = Some(Lost::HostRebooted);
+            runner.lost = Some(LostReason::HostRebooted);
         } else {
             self.end(at, RunnerState::Failed, false);
         }
     }
 
+    /// Ends and settles a runner that is declared dead. Before version 6, `again` says whether it restarts.
     fn close(&mut self, at: usize, again: bool, now: u64) {
         let since_v6 = self.since_v6;
         let runner = &mut self.runners[at];
@@ -132,9 +138,9 @@ impl Reference {
         let mut covered = Vec::new();
         for id in list {
             let at = self.runners.iter().position(|runner| runner.id == *id).unwrap();
-            let there = self.on(host).contains(&at) && !self.waits_for_reboot(at);
-            let passed = u128::from(waited) * 100 >= u128::from(self.hold(at)) * 101;
-            if there && self.may_be_fenced(at) && passed && !covered.contains(&at) {
+            let on_host = self.on(host).contains(&at) && !self.waits_for_reboot(at);
+            let hold_expired = u128::from(waited) * 100 >= u128::from(self.hold(at)) * 101;
+            if on_host && self.may_be_fenced(at) && hold_expired && !covered.contains(&at) {
                 covered.push(at);
             }
         }
@@ -166,24 +172,24 @@ impl Reference {
             return Err(Code::TooMany);
         }
         let old = self.hosts[host].rebooted.map(|(old, _)| old);
-        let other = |boot: Option<(u64, u64)>| boot.map(|(own, _)| own) != old;
-        if self.since_v6 && waiting.iter().all(|at| other(self.runners[*at].boot)) {
+        let is_other_boot = |boot: Option<(u64, u64)>| boot.map(|(own, _)| own) != old;
+        if self.since_v6 && waiting.iter().all(|at| is_other_boot(self.runners[*at].boot)) {
             return Err(Code::Fenced);
         }
         for at in waiting {
             let boot = self.runners[at].boot;
-            if self.since_v6 && other(boot) {
+            if self.since_v6 && is_other_boot(boot) {
                 continue;
             }
             let hold = match boot {
                 Some((_, widened)) => self.runners[at].hold + widened,
                 None => self.hold(at).max(self.runners[at].hold),
             };
-            let unsure = self.hosts[host].cloned && self.runners[at].keep;
-            if !unsure && u128::from(waited) * 100 >= u128::from(hold) * 101 {
+            let may_still_run = self.hosts[host].cloned && self.runners[at].keep;
+            if !may_still_run && u128::from(waited) * 100 >= u128::from(hold) * 101 {
                 let again = !self.runners[at].keep;
-                let weak = self.since_v6 && self.runners[at].keep && self.runners[at].restartable;
-                if weak && !self.is_asked_again(at) {
+                let on_weak_host = self.since_v6 && self.runners[at].keep && self.runners[at].restartable;
+                if on_weak_host && !self.is_asked_again(at) {
                     self.end_unsure(at);
                 } else {
                     self.close(at, again, now);

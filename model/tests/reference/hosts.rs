@@ -1,7 +1,7 @@
 //! The part of the naive reference model for hosts that connect or become unresponsive. A host that connects
 //! lists its runners, and says up to which log index (`upto`) it has seen start orders.
 
-use stratavore_model::{Code, HostState, LeaseBound, Lost, RunnerState};
+use stratavore_model::{Code, HostState, LeaseBound, LostReason, RunnerState};
 
 use super::{Reference, Reported, ended, placed};
 
@@ -21,30 +21,30 @@ impl Reference {
         if record.state == HostState::Removed {
             return Err(Code::IdentityRemoved);
         }
-        let (present, before) = (record.boots.last().copied(), record.boots.iter().rev().nth(1).copied());
-        let returns = before == Some(boot) && present != Some(boot);
-        if (present == Some(boot) || (self.since_v6 && returns)) && connection < record.connection {
+        let (current, previous) = (record.boots.last().copied(), record.boots.iter().rev().nth(1).copied());
+        let previous_is_back = previous == Some(boot) && current != Some(boot);
+        if (current == Some(boot) || (self.since_v6 && previous_is_back)) && connection < record.connection {
             return Err(Code::StaleConnection);
         }
-        if returns && (!self.since_v6 || record.state == HostState::Ready) {
+        if previous_is_back && (!self.since_v6 || record.state == HostState::Ready) {
             (record.cordoned, record.cloned) = (true, true);
             return Err(Code::DuplicateHost);
         }
         if list.iter().any(|seen| !ended(seen.state) && record.covered.contains(&(seen.runner, seen.epoch))) {
             return Err(Code::CoveredAlive);
         }
-        if returns {
+        if previous_is_back {
             (record.cordoned, record.cloned) = (true, true);
         }
-        let rebooted = present.is_some_and(|present| present != boot);
-        let fresh = present != Some(boot);
+        let rebooted = current.is_some_and(|current| current != boot);
+        let new_boot = current != Some(boot);
         let old = record.epoch.or(record.fenced);
         let earlier = (old.unwrap_or(index), record.widened);
         if rebooted {
             record.rebooted = old.map(|old| (old, index)).or(record.rebooted);
         }
-        if fresh {
-            // A hello that comes late does not make the present boot an earlier one.
+        if new_boot {
+            // A delayed connection request replaces the current boot without recording it as the previous one.
             if self.since_v6 && connection < record.connection {
                 record.boots.pop();
             }
@@ -54,12 +54,12 @@ impl Reference {
         if record.epoch.is_none() {
             (record.epoch, record.fenced) = (Some(index), None);
             record.covered.clear();
-            record.bound = match (present_hosts, fresh) {
+            record.bound = match (present_hosts, new_boot) {
                 (1, _) => LeaseBound::Unbounded,
                 (_, true) => LeaseBound::Bounded,
                 (_, false) => record.bound,
             };
-            record.widened = if fresh { widening } else { record.widened.max(widening) };
+            record.widened = if new_boot { widening } else { record.widened.max(widening) };
         }
         if self.since_v6 {
             record.widened = record.widened.max(widening);
@@ -73,10 +73,10 @@ impl Reference {
         for seen in list {
             self.observe(host, *seen, now);
         }
-        // By id, as the command does: after a reboot that is the order in which restarts queue again.
-        let mut absent: Vec<_> = (0..self.runners.len()).collect();
-        absent.sort_by_key(|at| self.runners[*at].id);
-        for at in absent {
+        // Sort by id, as the real command does, because after a reboot the runners are queued again in that order.
+        let mut by_id: Vec<_> = (0..self.runners.len()).collect();
+        by_id.sort_by_key(|at| self.runners[*at].id);
+        for at in by_id {
             if self.since_v6 {
                 self.reconcile(host, at, upto, list);
             } else {
@@ -90,14 +90,14 @@ impl Reference {
     fn reconcile_v5(&mut self, host: usize, at: usize, upto: u64, list: &[Reported], rebooted: bool) {
         let runner = &mut self.runners[at];
         let Some(epoch) = runner.epoch.filter(|_| runner.host == Some(host)) else { return };
-        let mut lines = list.iter().filter(|seen| seen.runner == runner.id && seen.epoch == epoch);
-        let listed = lines.clone().next().is_some();
-        let ran = runner.state != RunnerState::Starting && !lines.any(|seen| seen.rev > 0);
+        let mut reports = list.iter().filter(|seen| seen.runner == runner.id && seen.epoch == epoch);
+        let listed = reports.clone().next().is_some();
+        let ran = runner.state != RunnerState::Starting && !reports.any(|seen| seen.rev > 0);
         match (ended(runner.state), epoch <= upto, rebooted) {
             (true, ..) => {}
             (.., true) if ran => self.reboot(at),
             (false, false, _) => {
-                runner.lost = runner.lost.filter(|lost| *lost != Lost::HostUnreachable);
+                runner.lost = runner.lost.filter(|lost| *lost != LostReason::HostUnreachable);
                 if rebooted && !listed && runner.lost.is_none() {
                     runner.epoch = self.hosts[host].epoch;
                 }
@@ -105,8 +105,8 @@ impl Reference {
             (false, true, _) if listed => {}
             (false, true, true) => self.reboot(at),
             (false, true, false) => {
-                let other = runner.lost.filter(|lost| *lost != Lost::HostUnreachable);
-                runner.lost = other.or(Some(Lost::NotListed));
+                let other = runner.lost.filter(|lost| *lost != LostReason::HostUnreachable);
+                runner.lost = other.or(Some(LostReason::NotListed));
             }
         }
     }
@@ -115,7 +115,7 @@ impl Reference {
         if self.hosts[host].state == HostState::Ready {
             self.hosts[host].state = HostState::Unreachable;
             for runner in self.runners.iter_mut().filter(|r| r.host == Some(host) && placed(r)) {
-                runner.lost = runner.lost.or(Some(Lost::HostUnreachable));
+                runner.lost = runner.lost.or(Some(LostReason::HostUnreachable));
             }
         }
         Ok(())
@@ -127,7 +127,7 @@ impl Reference {
             self.hosts[host].state = HostState::Ready;
             self.hosts[host].widened = self.hosts[host].widened.max(widening);
             for runner in self.runners.iter_mut().filter(|r| r.host == Some(host)) {
-                runner.lost = runner.lost.filter(|lost| *lost != Lost::HostUnreachable);
+                runner.lost = runner.lost.filter(|lost| *lost != LostReason::HostUnreachable);
             }
         }
         Ok(())

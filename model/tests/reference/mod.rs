@@ -14,7 +14,7 @@ mod room;
 
 use ends::Cause;
 use stratavore_model::{
-    Code, HostId, HostState, LeaseBound, Lost, RestartPolicy, RunnerId, RunnerState, VERSION_6,
+    Code, HostId, HostState, LeaseBound, LostReason, RestartPolicy, RunnerId, RunnerState, VERSION_6,
 };
 
 #[derive(Debug, Clone)]
@@ -31,9 +31,10 @@ pub(crate) struct Runner {
     /// Order in the queue.
     pub(crate) ticket: u64,
     pub(crate) state: RunnerState,
-    pub(crate) lost: Option<Lost>,
+    pub(crate) lost: Option<LostReason>,
     /// Whether it was asked to stop; `Some(true)` means by force.
     pub(crate) stop: Option<bool>,
+    /// Whether it restarts once it has stopped.
     pub(crate) again: bool,
     pub(crate) admitted: bool,
     pub(crate) host: Option<usize>,
@@ -45,7 +46,7 @@ pub(crate) struct Runner {
     /// Whether it was launched with `OnDisconnect::Stop`.
     pub(crate) restartable: bool,
     pub(crate) hold_asked: u64,
-    /// Whether it runs on when its host loses contact. This is decided when it is placed.
+    /// Whether it keeps running when its host loses contact. This is decided when it is placed.
     pub(crate) keep: bool,
     pub(crate) hold: u64,
     pub(crate) policy: RestartPolicy,
@@ -56,7 +57,7 @@ pub(crate) struct Runner {
     /// Whether the product keeps a retry record for it: with a restart policy or, since version 6, after a
     /// restart.
     pub(crate) has_retry: bool,
-    /// Ends in a row that neither its command nor a person caused.
+    /// Restarts in a row that neither its command nor a person caused.
     pub(crate) involuntary: u32,
     /// Asked to stop by a drain.
     pub(crate) moves: bool,
@@ -75,11 +76,13 @@ pub(crate) struct Host {
     pub(crate) state: HostState,
     pub(crate) cordoned: bool,
     pub(crate) epoch: Option<u64>,
-    /// Every boot so far, the present one last.
+    /// Every boot so far, the current one last.
     pub(crate) boots: Vec<u32>,
     pub(crate) connection: u64,
+    /// Whether it cannot reliably kill a whole process tree (`KillMechanism::Weak`).
     pub(crate) weak: bool,
     pub(crate) bound: LeaseBound,
+    /// By how much maintenance has lengthened its runners' holds, in ms.
     pub(crate) widened: u64,
     pub(crate) fenced: Option<u64>,
     pub(crate) covered: Vec<(RunnerId, u64)>,
@@ -137,6 +140,7 @@ impl Reference {
         self.runners.iter().filter(on).map(|r| r.slots).sum()
     }
 
+    /// Whether the host takes new runners.
     fn open(&self, host: usize) -> bool {
         self.hosts[host].state == HostState::Ready && !self.hosts[host].cordoned
     }
@@ -308,8 +312,8 @@ impl Reference {
         if seen.rev < runner.rev {
             return;
         }
-        let rebooted = runner.lost.filter(|lost| *lost == Lost::HostRebooted);
-        runner.lost = if silent { rebooted.or(Some(Lost::HostUnreachable)) } else { None };
+        let rebooted = runner.lost.filter(|lost| *lost == LostReason::HostRebooted);
+        runner.lost = if silent { rebooted.or(Some(LostReason::HostUnreachable)) } else { None };
         if seen.rev > 0 && !ended(seen.state) && !silent {
             runner.boot = None;
         }
@@ -357,7 +361,7 @@ impl Reference {
     pub(crate) fn kill_project(&mut self, project: usize) -> Result<(), Code> {
         let mut live: Vec<_> = (0..self.runners.len()).collect();
         live.retain(|at| self.runners[*at].project == project && !ended(self.runners[*at].state));
-        // By id, as the command does: a runner that is admitted along the way is also killed in its turn.
+        // Sort by id, as the real command does. A runner that gets a quota slot during the loop is killed too.
         live.sort_by_key(|at| self.runners[*at].id);
         for at in live {
             self.kill(at, false)?;
@@ -422,7 +426,7 @@ impl Reference {
             if ended(self.runners[at].state) {
                 (self.runners[at].settled, self.runners[at].boot) = (true, None);
             } else if self.may_be_fenced(at) || self.waits_for_reboot(at) {
-                self.runners[at].lost = self.runners[at].lost.or(Some(Lost::HostRemoved));
+                self.runners[at].lost = self.runners[at].lost.or(Some(LostReason::HostRemoved));
             } else if self.since_v6 {
                 let hold = self.runners[at].hold;
                 self.conclude(at, RunnerState::Failed, Cause::Machine, now);

@@ -5,7 +5,7 @@ use stratavore_model::{RestartPolicy, RunnerRecord, RunnerState};
 use super::ends::Cause;
 use super::{Reference, Runner};
 
-/// The waits of the first restarts in a row, in milliseconds.
+/// The delays before the first consecutive restarts, in milliseconds.
 pub(super) const WAITS: [u64; 9] = [1000, 2000, 4000, 8000, 16_000, 32_000, 64_000, 128_000, 256_000];
 
 impl Reference {
@@ -15,12 +15,12 @@ impl Reference {
             return self.conclude(at, state, Cause::of(state), now);
         }
         let runner = &mut self.runners[at];
-        let follows = match runner.policy {
+        let by_policy = match runner.policy {
             RestartPolicy::Never => false,
             RestartPolicy::OnFailure => state == RunnerState::Failed,
             RestartPolicy::Always => true,
         };
-        if runner.again || runner.stop.is_some() || !follows {
+        if runner.again || runner.stop.is_some() || !by_policy {
             return self.end(at, state, true);
         }
         let before = if now - runner.placed_at >= 600_000 { 0 } else { runner.attempts };

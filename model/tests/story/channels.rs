@@ -42,22 +42,22 @@ pub(super) fn life(lab: &mut Lab) {
         let (channel, failure) = ("first".into(), failure.into());
         Command::NoteDelivery(NoteDelivery { channel, done, sending: None, delivered, failure })
     };
-    lab.user(add("first", false)).unwrap();
-    assert_eq!(lab.user(add("second", false)).unwrap_err().code, Code::NameTaken);
+    lab.apply_as_admin(add("first", false)).unwrap();
+    assert_eq!(lab.apply_as_admin(add("second", false)).unwrap_err().code, Code::NameTaken);
     let start = progress(lab).done;
     let later = Cursor { reminded: lab.now, ..start };
-    lab.system(note(later, true, "")).unwrap();
-    lab.system(note(later, true, "")).unwrap();
-    lab.system(note(start, true, "")).unwrap();
-    lab.system(note(later, false, "away")).unwrap();
+    lab.apply_as_system(note(later, true, "")).unwrap();
+    lab.apply_as_system(note(later, true, "")).unwrap();
+    lab.apply_as_system(note(start, true, "")).unwrap();
+    lab.apply_as_system(note(later, false, "away")).unwrap();
     let listening =
         NoteListening { channel: "first".into(), last_answer_id: Some("h".into()), failure: "away".into() };
-    lab.system(Command::NoteListening(listening)).unwrap();
+    lab.apply_as_system(Command::NoteListening(listening)).unwrap();
     assert!(progress(lab).failure.is_some() && progress(lab).answers_failure.is_some());
-    lab.user(add("third", true)).unwrap();
-    let mended = progress(lab);
-    assert_eq!((mended.done, mended.delivered, mended.failure), (later, 1, None));
+    lab.apply_as_admin(add("third", true)).unwrap();
+    let repaired = progress(lab);
+    assert_eq!((repaired.done, repaired.delivered, repaired.failure), (later, 1, None));
     let owner = lab.state.channel("first").unwrap().owner.clone();
-    lab.user(Command::RemoveChannel(RemoveChannel { owner, name: "phone".into() })).unwrap();
+    lab.apply_as_admin(Command::RemoveChannel(RemoveChannel { owner, name: "phone".into() })).unwrap();
     assert_eq!(lab.state.channels().len(), 0);
 }

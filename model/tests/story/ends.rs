@@ -6,10 +6,11 @@ use stratavore_model::command::{
     AdoptRunner, ConfirmReboot, DeclareRunnerDead, DrainHost, Observation, RaiseIncarnation,
 };
 use stratavore_model::{
-    Command, Covered, Epoch, Exit, HostId, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerState, query,
+    Command, CoveredEpoch, Epoch, Exit, HostId, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerState,
+    query,
 };
 
-use super::super::lab::{HOLD_WAITED, Lab};
+use super::super::lab::{HOLD_EXPIRED_MS, Lab};
 
 /// A runner in one of its epochs.
 type Placed = (RunnerId, Epoch);
@@ -19,9 +20,9 @@ pub(super) fn hosts(lab: &Lab) -> [HostId; 2] {
     ["h", "r"].map(|name| lab.state.host_named(&name.parse().unwrap()).unwrap().id)
 }
 
-/// Work that a version 5 cluster has in progress when it is finalized; returns the runner whose end is still outstanding.
+/// Starts work under version 5 that is unfinished at the upgrade. Returns a runner that has exited but has leftover processes.
 pub(super) fn under_way(lab: &mut Lab) -> Placed {
-    for host in lab.state.unlisted_hosts().collect::<Vec<_>>() {
+    for host in lab.state.hosts_without_runner_list().collect::<Vec<_>>() {
         connect(lab, host, "boot-listed", vec![]);
     }
     lab.create_project("ends", 40).unwrap();
@@ -41,10 +42,10 @@ pub(super) fn story(lab: &mut Lab, outstanding: Placed) {
     assert_eq!(
         lab.state.runner(outstanding.0).unwrap().state,
         RunnerState::Pending,
-        "it goes on as it would have"
+        "the runner restarts, as it would have without the upgrade"
     );
     assert_eq!(confirmed(lab, q), 2);
-    lab.lease_bounded(p).unwrap();
+    lab.confirm_normal_deadlines(p).unwrap();
     reported(lab, p);
     restart_limit(lab, p);
     killed(lab, p);
@@ -74,7 +75,7 @@ pub(super) fn place(
     restart: RestartPolicy,
 ) -> Placed {
     let (runner, epoch) = order(lab, host, on_disconnect, restart);
-    lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+    lab.report(host, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
     (runner, epoch)
 }
 
@@ -83,7 +84,7 @@ fn order(lab: &mut Lab, host: HostId, on_disconnect: OnDisconnect, restart: Rest
     let mut launch = lab.launch_command("ends", 1);
     (launch.spec.on_disconnect, launch.spec.restart) = (on_disconnect, restart);
     let runner = launch.ids[0];
-    lab.user(Command::Launch(launch)).unwrap();
+    lab.apply_as_admin(Command::Launch(launch)).unwrap();
     (runner, lab.assign(runner, host).unwrap())
 }
 
@@ -97,7 +98,7 @@ fn because(reason: &str) -> Exit {
 
 fn end(lab: &mut Lab, host: HostId, (runner, epoch): Placed, exit: Exit, left: &[&str]) {
     let rev = lab.state.runner(runner).unwrap().rev + 1;
-    let mut ended = lab.observed(runner, epoch, rev, RunnerState::Terminated);
+    let mut ended = lab.build_observation(runner, epoch, rev, RunnerState::Terminated);
     ended.started_at = ended.started_at.filter(|_| exit.reason != "workdir_missing");
     let leftovers = left.iter().map(ToString::to_string).collect();
     ended.exit = Some(Exit { leftovers, ..exit });
@@ -106,14 +107,14 @@ fn end(lab: &mut Lab, host: HostId, (runner, epoch): Placed, exit: Exit, left: &
 
 fn reported(lab: &mut Lab, host: HostId) {
     let reasons = ["oom", "host_stopped", "host_shutdown", "lease_expired", "workdir_missing"].map(because);
-    let asked = [
+    let policies = [
         (OnDisconnect::Keep, RestartPolicy::Never),
         (OnDisconnect::Stop, RestartPolicy::Never),
         (OnDisconnect::Stop, RestartPolicy::OnFailure),
         (OnDisconnect::Stop, RestartPolicy::Always),
     ];
     for exit in [exited(0), exited(3)].into_iter().chain(reasons) {
-        for (on_disconnect, restart) in asked {
+        for (on_disconnect, restart) in policies {
             let (runner, epoch) = place(lab, host, on_disconnect, restart);
             end(lab, host, (runner, epoch), exit.clone(), &[]);
             // A runner that did not exit on its own restarts immediately; only the second such restart in a
@@ -131,7 +132,7 @@ fn restart_limit(lab: &mut Lab, host: HostId) {
     for wait_ms in [1000, 2000, 4000] {
         end(lab, host, (runner, epoch), exited(3), &[]);
         lab.assign(runner, host).unwrap_err();
-        lab.pass(wait_ms);
+        lab.advance_clock(wait_ms);
         epoch = lab.assign(runner, host).unwrap();
     }
     end(lab, host, (runner, epoch), exited(3), &[]);
@@ -146,16 +147,16 @@ fn killed(lab: &mut Lab, host: HostId) {
     end(lab, host, waits, exited(0), &["9 sh"]);
     lab.kill(&[waits.0], false).unwrap();
     end(lab, host, waits, exited(0), &[]);
-    let asked = place(lab, host, OnDisconnect::Stop, RestartPolicy::Always);
-    lab.restart(asked.0).unwrap();
-    lab.kill(&[asked.0], true).unwrap();
-    end(lab, host, asked, because("killed"), &[]);
+    let restarting = place(lab, host, OnDisconnect::Stop, RestartPolicy::Always);
+    lab.restart(restarting.0).unwrap();
+    lab.kill(&[restarting.0], true).unwrap();
+    end(lab, host, restarting, because("killed"), &[]);
     let lost = place(lab, host, OnDisconnect::Stop, RestartPolicy::Always);
-    lab.unreachable(host).unwrap();
+    lab.mark_unreachable(host).unwrap();
     lab.kill(&[lost.0], true).unwrap();
     lab.reachable(host).unwrap();
     end(lab, host, lost, because("killed"), &[]);
-    for (runner, _) in [waits, asked, lost] {
+    for (runner, _) in [waits, restarting, lost] {
         assert!(lab.state.runner(runner).unwrap().state.is_ended());
     }
 }
@@ -164,29 +165,33 @@ fn drained(lab: &mut Lab, p: HostId, q: HostId) {
     let moved = place(lab, p, OnDisconnect::Stop, RestartPolicy::Never);
     let done = place(lab, p, OnDisconnect::Stop, RestartPolicy::Never);
     let left = place(lab, p, OnDisconnect::Stop, RestartPolicy::Never);
-    lab.user(Command::DrainHost(DrainHost { host: "h".into() })).unwrap();
+    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "h".into() })).unwrap();
     end(lab, p, moved, because("restarted"), &[]);
     end(lab, p, done, exited(0), &[]);
     end(lab, p, left, because("restarted"), &["7 sh"]);
     lab.assign(moved.0, q).unwrap();
-    lab.user(Command::DeclareRunnerDead(DeclareRunnerDead { runner: left.0.to_string(), seen: None }))
-        .unwrap();
+    lab.apply_as_admin(Command::DeclareRunnerDead(DeclareRunnerDead {
+        runner: left.0.to_string(),
+        seen: None,
+    }))
+    .unwrap();
     assert_eq!(lab.state.runner(left.0).unwrap().state, RunnerState::Pending);
     lab.restart(done.0).unwrap();
     lab.cordon("h", false).unwrap();
 }
 
-/// Confirms every earlier boot of the host as over, and returns how many runners that proves dead.
+/// Applies `ConfirmReboot` for every earlier boot of the host, and returns how many runners are declared dead.
 pub(super) fn confirmed(lab: &mut Lab, host: HostId) -> usize {
     let mut settled = 0;
-    for old in query::earlier_boots(&lab.state, lab.state.host(host).unwrap()) {
-        // This includes runners that apply refuses on a cloned host, which a leader may propose before it
+    for old in query::earlier_boot_epochs(&lab.state, lab.state.host(host).unwrap()) {
+        // On a cloned host, this includes runners that `apply` refuses to declare dead. A leader may propose them before it
         // knows of the clone.
-        let mut waiting = query::reboot_waiting(&lab.state, host);
+        let mut waiting = query::runners_of_earlier_boots(&lab.state, host);
         waiting.retain(|line| lab.state.runner(line.runner).unwrap().marks.boot.unwrap().host_epoch == old);
-        let runners = waiting.iter().map(|line| Covered { runner: line.runner, epoch: line.epoch }).collect();
-        let confirm = ConfirmReboot { host, host_epoch: old, waited_ms: HOLD_WAITED, runners };
-        match lab.system(Command::ConfirmReboot(confirm)).unwrap() {
+        let runners =
+            waiting.iter().map(|line| CoveredEpoch { runner: line.runner, epoch: line.epoch }).collect();
+        let confirm = ConfirmReboot { host, host_epoch: old, waited_ms: HOLD_EXPIRED_MS, runners };
+        match lab.apply_as_system(Command::ConfirmReboot(confirm)).unwrap() {
             Reply::Fenced { covered, .. } => settled += covered.len(),
             other => panic!("{other:?}"),
         }
@@ -203,13 +208,13 @@ fn rebooted(lab: &mut Lab, host: HostId) {
     let (unsent, first) = order(lab, host, OnDisconnect::Stop, RestartPolicy::Never);
     connect_seen(lab, host, "boot-q2", seen, vec![]);
     let second = lab.state.runner(unsent).unwrap().epoch.unwrap();
-    assert!(second > first, "it is placed in the new boot");
-    lab.report(host, vec![lab.observed(unsent, second, 1, RunnerState::Running)]).unwrap();
+    assert!(second > first, "the runner gets a new epoch after the reboot");
+    lab.report(host, vec![lab.build_observation(unsent, second, 1, RunnerState::Running)]).unwrap();
     let ordered = order(lab, host, OnDisconnect::Keep, RestartPolicy::Never);
-    let mut listed = lab.observed(ordered.0, ordered.1, 0, RunnerState::Starting);
+    let mut listed = lab.build_observation(ordered.0, ordered.1, 0, RunnerState::Starting);
     (listed.pid, listed.started_at) = (0, None);
     connect(lab, host, "boot-q3", vec![listed]);
-    lab.report(host, vec![lab.observed(ordered.0, ordered.1, 1, RunnerState::Running)]).unwrap();
+    lab.report(host, vec![lab.build_observation(ordered.0, ordered.1, 1, RunnerState::Running)]).unwrap();
     // The host cannot know what became of an earlier boot's runners, so its report proves nothing.
     end(lab, host, kept, because("host_rebooted"), &[]);
     assert!(confirmed(lab, host) >= 2);
@@ -217,55 +222,59 @@ fn rebooted(lab: &mut Lab, host: HostId) {
 }
 
 fn silent(lab: &mut Lab, p: HostId, q: HostId) {
-    let closed = place(lab, q, OnDisconnect::Stop, RestartPolicy::Never);
+    let fenced = place(lab, q, OnDisconnect::Stop, RestartPolicy::Never);
     let late = place(lab, q, OnDisconnect::Keep, RestartPolicy::Never);
-    lab.unreachable(p).unwrap();
-    lab.unreachable(q).unwrap();
-    lab.report(q, vec![lab.observed(late.0, late.1, 2, RunnerState::Paused)]).unwrap();
+    lab.mark_unreachable(p).unwrap();
+    lab.mark_unreachable(q).unwrap();
+    lab.report(q, vec![lab.build_observation(late.0, late.1, 2, RunnerState::Paused)]).unwrap();
     // Maintenance extends the lease of hosts that make contact while it is on, and delays no other host's fence.
-    lab.maintenance(60_000).unwrap();
+    lab.set_maintenance(60_000).unwrap();
     lab.reachable(p).unwrap();
-    lab.maintenance(0).unwrap();
-    lab.lease_bounded(p).unwrap();
-    assert_eq!(lab.fence(q, HOLD_WAITED, &[closed.0]).unwrap(), [closed.0]);
+    lab.set_maintenance(0).unwrap();
+    lab.confirm_normal_deadlines(p).unwrap();
+    assert_eq!(lab.fence(q, HOLD_EXPIRED_MS, &[fenced.0]).unwrap(), [fenced.0]);
     // The fenced runner turns out to have finished by itself.
-    let mut done = lab.observed(closed.0, closed.1, 3, RunnerState::Terminated);
+    let mut done = lab.build_observation(fenced.0, fenced.1, 3, RunnerState::Terminated);
     done.exit = Some(exited(0));
     connect(lab, q, "boot-q3", vec![done]);
-    assert_eq!(lab.state.runner(closed.0).unwrap().state, RunnerState::Terminated);
+    assert_eq!(lab.state.runner(fenced.0).unwrap().state, RunnerState::Terminated);
 }
 
 /// After a restore, hosts report runners that the backup does not know.
 fn recovered(lab: &mut Lab, p: HostId, q: HostId) {
-    let (killed, twice) = (lab.launch("ends", 1)[0], lab.launch("ends", 1)[0]);
+    let (killed, duplicate) = (lab.launch("ends", 1)[0], lab.launch("ends", 1)[0]);
     let n = lab.state.incarnation() + 1;
-    let lost = |index| Epoch { incarnation: n - 1, index };
-    lab.system(Command::RaiseIncarnation(RaiseIncarnation { n, nonce: [6; 16], reason: "restore".into() }))
-        .unwrap();
+    let old_epoch = |index| Epoch { incarnation: n - 1, index };
+    lab.apply_as_system(Command::RaiseIncarnation(RaiseIncarnation {
+        n,
+        nonce: [6; 16],
+        reason: "restore".into(),
+    }))
+    .unwrap();
     lab.kill(&[killed], false).unwrap();
     let unknown = lab.fresh_runner_id();
-    let list =
-        [killed, twice, unknown].map(|runner| lab.observed(runner, lost(90_000), 3, RunnerState::Running));
+    let list = [killed, duplicate, unknown]
+        .map(|runner| lab.build_observation(runner, old_epoch(90_000), 3, RunnerState::Running));
     connect(lab, q, "boot-q3", list.to_vec());
-    let elsewhere = lab.observed(twice, lost(90_001), 3, RunnerState::Running);
+    let elsewhere = lab.build_observation(duplicate, old_epoch(90_001), 3, RunnerState::Running);
     connect(lab, p, "boot-listed", vec![elsewhere]);
-    assert_eq!(lab.state.runner(twice).unwrap().host, Some(q));
-    end(lab, q, (killed, lost(90_000)), because("killed"), &[]);
+    assert_eq!(lab.state.runner(duplicate).unwrap().host, Some(q));
+    end(lab, q, (killed, old_epoch(90_000)), because("killed"), &[]);
     lab.restart(unknown).unwrap_err();
     let adopt = AdoptRunner { runner: unknown.to_string(), project: "ends".parse().unwrap(), name: None };
-    lab.user(Command::AdoptRunner(adopt)).unwrap();
+    lab.apply_as_admin(Command::AdoptRunner(adopt)).unwrap();
     lab.restart(unknown).unwrap_err();
 }
 
 fn removed(lab: &mut Lab, host: HostId) {
-    lab.lease_bounded(host).unwrap();
+    lab.confirm_normal_deadlines(host).unwrap();
     let (fenced, _) = place(lab, host, OnDisconnect::Stop, RestartPolicy::Never);
     let (kept, _) = place(lab, host, OnDisconnect::Keep, RestartPolicy::Never);
     let left = place(lab, host, OnDisconnect::Stop, RestartPolicy::Always);
     end(lab, host, left, exited(0), &["7 sh"]);
     lab.remove_host("h").unwrap();
     assert!(lab.state.runner(kept).unwrap().state.is_ended());
-    lab.fence(host, HOLD_WAITED, &[fenced]).unwrap();
+    lab.fence(host, HOLD_EXPIRED_MS, &[fenced]).unwrap();
     for runner in [fenced, left.0] {
         assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Pending);
     }

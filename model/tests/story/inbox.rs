@@ -29,13 +29,13 @@ pub(super) fn life(lab: &mut Lab, host: HostId, session: Uuid, epoch: Epoch) {
             text: String::new(),
             through: "cli".into(),
         };
-        lab.user(Command::AnswerQuestion(answer)).map(drop).map_err(|refusal| refusal.code)
+        lab.apply_as_admin(Command::AnswerQuestion(answer)).map(drop).map_err(|refusal| refusal.code)
     };
     let settle = |lab: &mut Lab, id: &str, outcome: &str| {
         let (choice, text) = ("deny".into(), String::new());
         let receipt = SettleQuestion { host, id: id.into(), outcome: outcome.into(), choice, text };
         lab.as_host(host, Command::SettleQuestion(receipt)).unwrap();
-        lab.state.question(id).unwrap().outcome()
+        lab.state.question(id).unwrap().describe_state()
     };
 
     assert_eq!(open(lab, "a", "make"), "open");
@@ -53,12 +53,12 @@ pub(super) fn life(lab: &mut Lab, host: HostId, session: Uuid, epoch: Epoch) {
         pattern: "git status*".into(),
         allows: true,
     };
-    lab.user(Command::AddPolicy(rule)).unwrap();
+    lab.apply_as_admin(Command::AddPolicy(rule)).unwrap();
     assert_eq!(open(lab, "b", "git status -s"), "sent");
     assert!(settle(lab, "b", "taken").ends_with("(policy): allow"));
     assert_eq!(open(lab, "c", "git status; rm -rf x"), "open");
     settle(lab, "c", "withdrawn");
     assert_eq!(answer(lab, "c", "allow"), Err(Code::QuestionClosed));
-    lab.user(Command::RemovePolicy(RemovePolicy { id: "p".into() })).unwrap();
+    lab.apply_as_admin(Command::RemovePolicy(RemovePolicy { id: "p".into() })).unwrap();
     assert_eq!(open(lab, "d", "git status"), "open");
 }

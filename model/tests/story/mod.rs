@@ -26,7 +26,7 @@ use stratavore_model::{
     RelayCursor, RestartPolicy, Role, RunnerState,
 };
 
-use super::lab::{HOLD_WAITED, LEASE_WAITED, Lab, admin, founded_by};
+use super::lab::{HOLD_EXPIRED_MS, Lab, WAIT_FOR_LEASE_MS, admin, founded_by};
 
 /// The cluster version of the first release.
 const FIRST: u32 = 5;
@@ -70,7 +70,7 @@ fn upgrade(lab: &mut Lab, to: u32) {
         let set = SetNodeAddress { node, addresses, version, max_version: to };
         lab.apply(Actor::Node(node), None, Command::SetNodeAddress(set));
     }
-    lab.user(Command::Finalize(Finalize { version: to })).unwrap();
+    lab.apply_as_admin(Command::Finalize(Finalize { version: to })).unwrap();
 }
 
 fn past_bugs(lab: &mut Lab) {
@@ -82,36 +82,40 @@ fn past_bugs(lab: &mut Lab) {
         let mut launch = lab.launch_command("mended", 1);
         launch.spec.on_disconnect = policy;
         let runner = launch.ids[0];
-        lab.user(Command::Launch(launch)).unwrap();
+        lab.apply_as_admin(Command::Launch(launch)).unwrap();
         let epoch = lab.assign(runner, k).unwrap();
         (runner, epoch)
     };
     // A lost runner is killed by force, and its host then reports leftover processes (rule P15).
     let (runner, epoch) = place(lab, OnDisconnect::Keep);
-    lab.report(k, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
-    lab.unreachable(k).unwrap();
+    lab.report(k, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
+    lab.mark_unreachable(k).unwrap();
     lab.kill(&[runner], true).unwrap();
-    let mut left = lab.observed(runner, epoch, 2, RunnerState::Terminated);
+    let mut left = lab.build_observation(runner, epoch, 2, RunnerState::Terminated);
     left.exit = Some(Exit { leftovers: vec![String::from("7 sh")], ..Exit::default() });
     lab.report(k, vec![left]).unwrap();
     lab.reachable(k).unwrap();
     // A runner is placed while its host reboots (rule P8).
     let (runner, _) = place(lab, OnDisconnect::Stop);
     lab.connect(k, "boot-k2", connection + 2, vec![]);
-    // A declaration of death is refused because it was made before the runner was placed (rule P2).
+    // `DeclareRunnerDead` is refused because it is based on the state from before the runner was placed (rule P2).
     let seen = Some(Epoch { incarnation: 0, index: 1 });
-    lab.unreachable(k).unwrap();
+    lab.mark_unreachable(k).unwrap();
     let declare = DeclareRunnerDead { runner: runner.to_string(), seen };
-    lab.user(Command::DeclareRunnerDead(declare)).unwrap_err();
+    lab.apply_as_admin(Command::DeclareRunnerDead(declare)).unwrap_err();
     // A runner that its host does not list stays lost when the host is reachable again (rule P14).
     lab.connect(k, "boot-k2", connection + 3, vec![]);
-    lab.unreachable(k).unwrap();
+    lab.mark_unreachable(k).unwrap();
     lab.reachable(k).unwrap();
     // A start order is in flight when the cluster is restored (rule P30).
     place(lab, OnDisconnect::Stop);
     let n = lab.state.incarnation() + 1;
-    lab.system(Command::RaiseIncarnation(RaiseIncarnation { n, nonce: [5; 16], reason: "restore".into() }))
-        .unwrap();
+    lab.apply_as_system(Command::RaiseIncarnation(RaiseIncarnation {
+        n,
+        nonce: [5; 16],
+        reason: "restore".into(),
+    }))
+    .unwrap();
 }
 
 fn history(lab: &mut Lab) {
@@ -120,12 +124,12 @@ fn history(lab: &mut Lab) {
     for relay in [None, Some(RelayCursor { upto, held })] {
         // The limit on the history's backlog is so small that launches are refused.
         let note = NoteHistory { upto: EventId::default(), at: lab.now, bytes_max: 1000, relay };
-        lab.system(Command::NoteHistory(note)).unwrap();
+        lab.apply_as_system(Command::NoteHistory(note)).unwrap();
     }
     let launch = Command::Launch(lab.launch_command("audit", 1));
-    lab.user(launch).unwrap_err();
-    lab.user(Command::DropHistory(DropHistory { end: false })).unwrap();
-    lab.user(Command::DropHistory(DropHistory { end: true })).unwrap();
+    lab.apply_as_admin(launch).unwrap_err();
+    lab.apply_as_admin(Command::DropHistory(DropHistory { end: false })).unwrap();
+    lab.apply_as_admin(Command::DropHistory(DropHistory { end: true })).unwrap();
     lab.launch("audit", 1);
 }
 
@@ -144,68 +148,68 @@ fn audit(lab: &mut Lab) {
         max_memory_bytes: 0,
         time_zone: String::new(),
     };
-    lab.user(Command::CreateProject(create)).unwrap();
+    lab.apply_as_admin(Command::CreateProject(create)).unwrap();
     lab.launch("audit", 3);
-    lab.token(Role::User);
+    lab.create_token(Role::User);
 }
 
 fn notes(lab: &mut Lab) {
-    for what in [NodeNote::Quarantined, NodeNote::Rebuilt, NodeNote::ClockOff] {
+    for kind in [NodeNote::Quarantined, NodeNote::Rebuilt, NodeNote::ClockOff] {
         let text = String::from("why");
-        lab.as_node(Command::NoteNode(NoteNode { node: NodeId(1), what, text })).unwrap();
+        lab.as_node(Command::NoteNode(NoteNode { node: NodeId(1), kind, text })).unwrap();
     }
 }
 
 fn restore(lab: &mut Lab) {
     let spki = [60; 32];
-    lab.user(Command::ReserveNode(ReserveNode { spki })).unwrap();
-    lab.user(Command::ReserveNode(ReserveNode { spki: [61; 32] })).unwrap();
-    let (host, h) = (lab.host("g", 4), lab.host("h", 4));
+    lab.apply_as_admin(Command::ReserveNode(ReserveNode { spki })).unwrap();
+    lab.apply_as_admin(Command::ReserveNode(ReserveNode { spki: [61; 32] })).unwrap();
+    let (host, h) = (lab.add_connected_host("g", 4), lab.add_connected_host("h", 4));
     let cut = lab.state.host(host).unwrap().spki;
     let raise = RaiseIncarnation { n: 5, nonce: [7; 16], reason: "restore from a backup".into() };
-    lab.system(Command::RaiseIncarnation(raise)).unwrap();
-    let token = lab.token(Role::Node);
+    lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
+    let token = lab.create_token(Role::Node);
     let joiner =
         Joiner::Node { addresses: node_at("10.0.0.9:1"), version: "0.3.0".into(), max_version: FIRST };
     let redeem = RedeemToken { spki, ..lab.redeem_command(token, joiner) };
-    lab.system(Command::RedeemToken(redeem)).unwrap();
-    lab.user(Command::RemoveNode(RemoveNode { node: NodeId(1) })).unwrap();
+    lab.apply_as_system(Command::RedeemToken(redeem)).unwrap();
+    lab.apply_as_admin(Command::RemoveNode(RemoveNode { node: NodeId(1) })).unwrap();
     let keys = vec![(cut, Actor::Host(host)), ([62; 32], Actor::User("alice".parse().unwrap()))];
-    lab.system(Command::CutKeys(CutKeys { keys })).unwrap();
+    lab.apply_as_system(Command::CutKeys(CutKeys { keys })).unwrap();
     let unknown = lab.fresh_runner_id();
     let epoch = Epoch { incarnation: 4, index: 9000 };
-    lab.connect(h, "boot-h", 2, vec![lab.observed(unknown, epoch, 3, RunnerState::Running)]);
+    lab.connect(h, "boot-h", 2, vec![lab.build_observation(unknown, epoch, 3, RunnerState::Running)]);
     let (runner, project, name) = (unknown.to_string(), "web".parse().unwrap(), "found".parse().unwrap());
-    lab.user(Command::AdoptRunner(AdoptRunner { runner, project, name: Some(name) })).unwrap();
+    lab.apply_as_admin(Command::AdoptRunner(AdoptRunner { runner, project, name: Some(name) })).unwrap();
 }
 
 fn one_node(lab: &mut Lab) {
-    let (a, b) = (lab.host("a", 4), lab.host("b", 2));
+    let (a, b) = (lab.add_connected_host("a", 4), lab.add_connected_host("b", 2));
     lab.create_project("web", 3).unwrap();
     let runners = lab.launch("web", 5);
-    let request = lab.v7(1000);
+    let request = lab.request_id_with_age(1000);
     lab.launch_with_request("web", request).unwrap();
     lab.launch_with_request("web", request).unwrap();
     let first = lab.assign(runners[0], a).unwrap();
     let second = lab.assign(runners[1], b).unwrap();
-    lab.pass(1500);
-    lab.report(a, vec![lab.observed(runners[0], first, 1, RunnerState::Running)]).unwrap();
-    lab.report(b, vec![lab.observed(runners[1], second, 1, RunnerState::Failed)]).unwrap();
+    lab.advance_clock(1500);
+    lab.report(a, vec![lab.build_observation(runners[0], first, 1, RunnerState::Running)]).unwrap();
+    lab.report(b, vec![lab.build_observation(runners[1], second, 1, RunnerState::Failed)]).unwrap();
     lab.restart(runners[1]).unwrap();
     lab.kill(&[runners[0], runners[3]], true).unwrap();
-    lab.unreachable(a).unwrap();
+    lab.mark_unreachable(a).unwrap();
     lab.reachable(a).unwrap();
     lab.cordon("b", true).unwrap();
     lab.set_quota("web", 4).unwrap();
     lab.set_quota("nothing", 4).unwrap_err();
     let set = [("zone".to_owned(), "x".to_owned())].into();
-    lab.user(Command::LabelHost(LabelHost { host: "a".into(), set, remove: vec![] })).unwrap();
-    let token = lab.token(Role::User);
+    lab.apply_as_admin(Command::LabelHost(LabelHost { host: "a".into(), set, remove: vec![] })).unwrap();
+    let token = lab.create_token(Role::User);
     lab.join_user(token, "alice").unwrap();
-    let unused = lab.token(Role::User);
-    lab.user(Command::RevokeToken(RevokeToken { id: unused })).unwrap();
-    let present = lab.state.host(a).unwrap().spki;
-    lab.as_host(a, Command::RegisterKey(RegisterKey { present, new: [77; 32] })).unwrap();
+    let unused = lab.create_token(Role::User);
+    lab.apply_as_admin(Command::RevokeToken(RevokeToken { id: unused })).unwrap();
+    let current = lab.state.host(a).unwrap().spki;
+    lab.as_host(a, Command::RegisterKey(RegisterKey { current, new: [77; 32] })).unwrap();
     lab.connect(a, "boot-a2", 2, vec![]);
     lab.remove_host("b").unwrap();
     lab.kill(&runners[1..2], false).unwrap();
@@ -220,52 +224,52 @@ fn members(lab: &mut Lab) {
     let set = SetNodeAddress { node: NodeId(1), addresses: node_at("10.0.0.1:1"), version, max_version };
     lab.as_node(Command::SetNodeAddress(set)).unwrap();
     for (raft, max_version) in [("10.0.0.2:1", FIRST - 1), ("127.0.0.1:1", FIRST), ("10.0.0.3:1", FIRST)] {
-        let token = lab.token(Role::Node);
+        let token = lab.create_token(Role::Node);
         let joiner = Joiner::Node { addresses: node_at(raft), version: "0.2.0".into(), max_version };
         let redeem = lab.redeem_command(token, joiner);
         lab.as_node(Command::RedeemToken(redeem)).ok();
     }
-    lab.user(Command::Finalize(Finalize { version: FIRST + 1 })).unwrap_err();
-    lab.user(Command::RemoveNode(RemoveNode { node: NodeId(2) })).unwrap();
-    lab.user(Command::Finalize(Finalize { version: FIRST })).unwrap();
+    lab.apply_as_admin(Command::Finalize(Finalize { version: FIRST + 1 })).unwrap_err();
+    lab.apply_as_admin(Command::RemoveNode(RemoveNode { node: NodeId(2) })).unwrap();
+    lab.apply_as_admin(Command::Finalize(Finalize { version: FIRST })).unwrap();
 }
 
 fn fences(lab: &mut Lab) {
-    let (c, d) = (lab.host("c", 9), lab.host("d", 9));
+    let (c, d) = (lab.add_connected_host("c", 9), lab.add_connected_host("d", 9));
     lab.set_quota("web", 30).unwrap();
     let a = lab.state.hosts().find(|host| host.name.as_str() == "a").unwrap().id;
-    lab.lease_bounded(a).unwrap();
-    let (kept, kept_epoch) = lab.placed(c, OnDisconnect::Keep, true);
-    let (starting, _) = lab.placed(c, OnDisconnect::Keep, false);
-    let (stopped, epoch) = lab.placed(c, OnDisconnect::Stop, true);
-    lab.pass(20_000);
-    lab.fence(c, LEASE_WAITED, &[kept, starting, stopped]).unwrap();
-    lab.fence(c, HOLD_WAITED, &[stopped]).unwrap();
-    lab.fence(c, HOLD_WAITED, &[kept]).unwrap_err();
+    lab.confirm_normal_deadlines(a).unwrap();
+    let (kept, kept_epoch) = lab.place_runner(c, OnDisconnect::Keep, true);
+    let (starting, _) = lab.place_runner(c, OnDisconnect::Keep, false);
+    let (stopped, epoch) = lab.place_runner(c, OnDisconnect::Stop, true);
+    lab.advance_clock(20_000);
+    lab.fence(c, WAIT_FOR_LEASE_MS, &[kept, starting, stopped]).unwrap();
+    lab.fence(c, HOLD_EXPIRED_MS, &[stopped]).unwrap();
+    lab.fence(c, HOLD_EXPIRED_MS, &[kept]).unwrap_err();
     lab.assign(stopped, d).unwrap();
-    let alive = vec![lab.observed(stopped, epoch, 2, RunnerState::Running)];
+    let alive = vec![lab.build_observation(stopped, epoch, 2, RunnerState::Running)];
     let connect = lab.connect_command(c, "boot-c", 2, None, alive);
     lab.as_host(c, Command::HostConnect(connect)).unwrap_err();
-    lab.connect(c, "boot-c", 3, vec![lab.observed(kept, kept_epoch, 1, RunnerState::Running)]);
-    lab.maintenance(60_000).unwrap();
-    lab.maintenance(0).unwrap();
-    lab.lease_bounded(c).unwrap();
-    lab.placed(c, OnDisconnect::Stop, true);
+    lab.connect(c, "boot-c", 3, vec![lab.build_observation(kept, kept_epoch, 1, RunnerState::Running)]);
+    lab.set_maintenance(60_000).unwrap();
+    lab.set_maintenance(0).unwrap();
+    lab.confirm_normal_deadlines(c).unwrap();
+    lab.place_runner(c, OnDisconnect::Stop, true);
     lab.connect(c, "boot-c2", 4, vec![]);
-    lab.confirm_reboot(c, HOLD_WAITED).unwrap();
+    lab.confirm_reboot(c, HOLD_EXPIRED_MS).unwrap();
 }
 
 fn operators(lab: &mut Lab) {
-    let (e, f) = (lab.host("e", 9), lab.host("f", 9));
-    let (kept, _) = lab.placed(e, OnDisconnect::Keep, true);
-    lab.placed(e, OnDisconnect::Stop, true);
-    lab.placed(f, OnDisconnect::Stop, true);
-    lab.user(Command::DrainHost(DrainHost { host: "f".into() })).unwrap();
+    let (e, f) = (lab.add_connected_host("e", 9), lab.add_connected_host("f", 9));
+    let (kept, _) = lab.place_runner(e, OnDisconnect::Keep, true);
+    lab.place_runner(e, OnDisconnect::Stop, true);
+    lab.place_runner(f, OnDisconnect::Stop, true);
+    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "f".into() })).unwrap();
     lab.remove_host("f").unwrap();
-    lab.unreachable(e).unwrap();
+    lab.mark_unreachable(e).unwrap();
     let declared = DeclareRunnerDead { runner: kept.to_string(), seen: None };
-    lab.user(Command::DeclareRunnerDead(declared)).unwrap();
-    lab.user(Command::DeclareHostDead(DeclareHostDead { host: "e".into(), seen: None })).unwrap();
+    lab.apply_as_admin(Command::DeclareRunnerDead(declared)).unwrap();
+    lab.apply_as_admin(Command::DeclareHostDead(DeclareHostDead { host: "e".into(), seen: None })).unwrap();
     let entries = ["one", "two"].map(|name| {
         let create = CreateProject {
             name: name.parse().unwrap(),
@@ -279,39 +283,40 @@ fn operators(lab: &mut Lab) {
         let command = Command::CreateProject(create);
         Entry { actor: admin(), request_id: None, at: lab.now, term: None, command }
     });
-    lab.user(Command::Batch(entries.into())).unwrap();
+    lab.apply_as_admin(Command::Batch(entries.into())).unwrap();
 }
 
 fn recovery(lab: &mut Lab) {
     let raise = RaiseIncarnation { n: 2, nonce: [8; 16], reason: "quorum lost".into() };
-    lab.system(Command::RaiseIncarnation(raise)).unwrap();
+    lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
     let named = |lab: &Lab, name: &str| -> HostId {
         lab.state.hosts().find(|host| host.name.as_str() == name).unwrap().id
     };
     let (c, d) = (named(lab, "c"), named(lab, "d"));
     lab.connect(d, "boot-d", 2, vec![]);
-    lab.system(Command::StopWaitingForHost(StopWaitingForHost { host: c, waited_ms: u64::MAX })).ok();
-    lab.pass(3_600_000);
+    lab.apply_as_system(Command::StopWaitingForHost(StopWaitingForHost { host: c, waited_ms: u64::MAX }))
+        .ok();
+    lab.advance_clock(3_600_000);
     let events = EventRetention { age_ms: 1, count: 1, bytes: 1 };
-    lab.system(Command::Trim(Trim { elapsed_ms: 60_000, events })).unwrap();
+    lab.apply_as_system(Command::Trim(Trim { elapsed_ms: 60_000, events })).unwrap();
     let to = lab.state.now().minus(1000);
     lab.now = to;
     lab.apply(Actor::User("alice".parse().unwrap()), None, Command::ResetClock(ResetClock { to }));
 }
 
 fn restarts(lab: &mut Lab) {
-    let host = lab.host("r", 9);
-    for host in lab.state.unlisted_hosts().collect::<Vec<_>>() {
+    let host = lab.add_connected_host("r", 9);
+    for host in lab.state.hosts_without_runner_list().collect::<Vec<_>>() {
         lab.connect(host, "boot-again", 3, vec![]);
     }
     lab.set_quota("web", 20).unwrap();
-    lab.launch_policy(RestartPolicy::Never).unwrap();
+    lab.launch_with_policy(RestartPolicy::Never).unwrap();
     for policy in [RestartPolicy::OnFailure, RestartPolicy::Always] {
-        let runner = lab.launch_policy(policy).unwrap();
+        let runner = lab.launch_with_policy(policy).unwrap();
         for wait in [1000, 2000, 4000, 0] {
             let epoch = lab.assign(runner, host).unwrap();
-            lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Failed)]).unwrap();
-            lab.pass(wait);
+            lab.report(host, vec![lab.build_observation(runner, epoch, 1, RunnerState::Failed)]).unwrap();
+            lab.advance_clock(wait);
         }
         lab.restart(runner).unwrap();
     }

@@ -16,10 +16,10 @@ pub(super) fn placement(lab: &mut Lab) {
     connect_seen(lab, host, "boot-tainted", seen, vec![]);
     lab.create_project("placed", 9).unwrap();
     let taint = TaintHost { host: "tainted".into(), add: vec!["gpu".into()], remove: vec![] };
-    lab.user(Command::TaintHost(taint)).unwrap();
+    lab.apply_as_admin(Command::TaintHost(taint)).unwrap();
     for (host, name, amount) in [("tainted", "gpu", 4), ("", "licence", 1)] {
         let set = SetResources { host: host.into(), amounts: [(name.into(), amount)].into() };
-        lab.user(Command::SetResources(set)).unwrap();
+        lab.apply_as_admin(Command::SetResources(set)).unwrap();
     }
     let mut launch = lab.launch_command("placed", 2);
     launch.spec.constraints = Some(Arc::new(Constraints {
@@ -30,7 +30,7 @@ pub(super) fn placement(lab: &mut Lab) {
         ..Constraints::default()
     }));
     let runners = launch.ids.clone();
-    lab.user(Command::Launch(launch)).unwrap();
+    lab.apply_as_admin(Command::Launch(launch)).unwrap();
     lab.assign(runners[0], host).unwrap();
     assert_eq!(lab.assign(runners[1], host).unwrap_err(), "a shared resource is used up");
 }

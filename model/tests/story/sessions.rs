@@ -7,7 +7,7 @@ use stratavore_model::command::{
     RemoveUser, SessionNote, SetResourceQuotas, SetRoles, SetSecret, StopOverdue, UpdateProject, UseTerminal,
 };
 use stratavore_model::role::UserRole;
-use stratavore_model::session::{Point, Summary};
+use stratavore_model::session::{JournalPosition, Summary};
 use stratavore_model::{Actor, Command, Role, SecretBytes, SessionRecord, SessionSpec};
 
 use super::Lab;
@@ -26,7 +26,7 @@ pub(super) fn life(lab: &mut Lab) {
         .unwrap();
         host
     });
-    lab.user(Command::SetSecret(SetSecret {
+    lab.apply_as_admin(Command::SetSecret(SetSecret {
         project: None,
         name: "KEY".into(),
         value: Some(SecretBytes::new(b"value".into())),
@@ -37,12 +37,16 @@ pub(super) fn life(lab: &mut Lab) {
     launch.spec.session =
         Some(Box::new(SessionSpec { needs: "program:claude".into(), ..SessionSpec::default() }));
     let runner = launch.ids[0];
-    lab.user(Command::Launch(launch)).unwrap();
+    lab.apply_as_admin(Command::Launch(launch)).unwrap();
     let (epoch, row) = (lab.assign(runner, host).unwrap(), lab.state.sessions().next().unwrap().clone());
     let session = row.id;
     as_node(
         lab,
-        Command::JoinSession(JoinSession { session, epoch, after: Some(Point { epoch: 0, offset: 9 }) }),
+        Command::JoinSession(JoinSession {
+            session,
+            epoch,
+            after: Some(JournalPosition { epoch: 0, offset: 9 }),
+        }),
     );
     let summary = Summary { tree: "/srv".into(), turns: 1, activity: "waiting".into(), ..Summary::default() };
     lab.as_host(
@@ -50,28 +54,30 @@ pub(super) fn life(lab: &mut Lab) {
         Command::NoteSessions(NoteSessions { host, notes: vec![SessionNote { session, epoch, summary }] }),
     )
     .unwrap();
-    lab.user(Command::UseTerminal(UseTerminal { runner, how: "send".into() })).unwrap();
+    lab.apply_as_admin(Command::UseTerminal(UseTerminal { runner, how: "send".into() })).unwrap();
     super::spending::life(lab, host, session, epoch);
     super::inbox::life(lab, host, session, epoch);
     projects(lab);
     let waiting = lab.launch("talks", 1)[0];
     let preempt = |victims| Command::Preempt(Preempt { runner: waiting, host, victims });
-    lab.system(preempt(vec![runner])).expect_err("it is within a turn");
-    lab.system(preempt(Vec::new())).unwrap();
-    lab.as_host(host, Command::NotePressure(NotePressure { host, memory: true })).unwrap();
-    lab.user(Command::MoveSession(MoveSession { session, host: "south".into() })).unwrap();
+    lab.apply_as_system(preempt(vec![runner]))
+        .expect_err("a session in the middle of a turn cannot be preempted");
+    lab.apply_as_system(preempt(Vec::new())).unwrap();
+    lab.as_host(host, Command::NotePressure(NotePressure { host, memory_pressure: true })).unwrap();
+    lab.apply_as_admin(Command::MoveSession(MoveSession { session, host: "south".into() })).unwrap();
     let id = uuid::Uuid::max();
-    lab.user(Command::AdoptSession(Box::new(AdoptSession {
+    lab.apply_as_admin(Command::AdoptSession(Box::new(AdoptSession {
         session: SessionRecord { id, runner: None, ..row },
     })))
     .unwrap();
-    lab.user(Command::DeleteSession(DeleteSession { session: id })).unwrap();
-    lab.system(Command::DropSessions(DropSessions { deleted: vec![id], rested: vec![session] })).unwrap();
+    lab.apply_as_admin(Command::DeleteSession(DeleteSession { session: id })).unwrap();
+    lab.apply_as_system(Command::DropSessions(DropSessions { deleted: vec![id], rested: vec![session] }))
+        .unwrap();
 }
 
 fn projects(lab: &mut Lab) {
     lab.create_project("brief", 5).unwrap();
-    lab.user(Command::UpdateProject(UpdateProject {
+    lab.apply_as_admin(Command::UpdateProject(UpdateProject {
         project: "brief".parse().unwrap(),
         path: Some("/other".into()),
         sets_command: true,
@@ -84,23 +90,23 @@ fn projects(lab: &mut Lab) {
     .unwrap();
     for project in [Some("brief".parse().unwrap()), None] {
         let set = SetResourceQuotas { project, cpu_milli: Some(1_000_000), ..Default::default() };
-        lab.user(Command::SetResourceQuotas(set)).unwrap();
+        lab.apply_as_admin(Command::SetResourceQuotas(set)).unwrap();
     }
     people(lab);
     bearers(lab);
     schedules(lab);
     let remove = |name: &str| Command::RemoveProject(RemoveProject { project: name.parse().unwrap() });
-    lab.user(remove("brief")).unwrap();
-    lab.user(remove("talks")).unwrap_err();
+    lab.apply_as_admin(remove("brief")).unwrap();
+    lab.apply_as_admin(remove("talks")).unwrap_err();
 }
 
 fn people(lab: &mut Lab) {
     for name in ["stays", "leaves"] {
-        let (token, user) = (lab.token(Role::User), name.parse().unwrap());
+        let (token, user) = (lab.create_token(Role::User), name.parse().unwrap());
         let redeem = lab.redeem_command(token, Joiner::User { name: name.parse().ok() });
-        lab.system(Command::RedeemToken(redeem)).unwrap();
+        lab.apply_as_system(Command::RedeemToken(redeem)).unwrap();
         let projects = vec!["brief".parse().unwrap(), "talks".parse().unwrap()];
-        lab.user(Command::SetRoles(SetRoles {
+        lab.apply_as_admin(Command::SetRoles(SetRoles {
             user,
             role: Some(UserRole::Operator),
             projects,
@@ -110,18 +116,19 @@ fn people(lab: &mut Lab) {
     }
     let remove = Command::RemoveUser(RemoveUser { user: "leaves".parse().unwrap() });
     lab.apply(Actor::User("stays".parse().unwrap()), None, remove.clone()).reply.into_result().unwrap_err();
-    lab.user(remove).unwrap();
+    lab.apply_as_admin(remove).unwrap();
 }
 
 fn bearers(lab: &mut Lab) {
     use stratavore_model::command::{AdmitDevice, CreateBearer, RevokeBearer};
-    let viewer = stratavore_model::role::Roles::everywhere(UserRole::Viewer);
+    let viewer = stratavore_model::role::Roles::cluster_wide(UserRole::Viewer);
     for (key, roles, name) in [([201; 32], Some(viewer.into()), ""), ([202; 32], None, "phone")] {
-        lab.user(Command::CreateBearer(CreateBearer { key, roles, ttl_ms: 0, name: name.into() })).unwrap();
+        lab.apply_as_admin(Command::CreateBearer(CreateBearer { key, roles, ttl_ms: 0, name: name.into() }))
+            .unwrap();
     }
-    lab.user(Command::AdmitDevice(AdmitDevice { link: [202; 32], key: [203; 32] })).unwrap();
+    lab.apply_as_admin(Command::AdmitDevice(AdmitDevice { link: [202; 32], key: [203; 32] })).unwrap();
     for key in [[201; 32], [203; 32]] {
-        lab.user(Command::RevokeBearer(RevokeBearer { key })).unwrap();
+        lab.apply_as_admin(Command::RevokeBearer(RevokeBearer { key })).unwrap();
     }
 }
 
@@ -136,7 +143,7 @@ fn schedules(lab: &mut Lab) {
         time_zone: "UTC".into(),
         first_at: due_at,
     };
-    lab.user(Command::CreateSchedule(Box::new(create))).unwrap();
+    lab.apply_as_admin(Command::CreateSchedule(Box::new(create))).unwrap();
     let fire = Command::FireSchedule(FireSchedule {
         id: id.clone(),
         due_at,
@@ -144,11 +151,11 @@ fn schedules(lab: &mut Lab) {
         runners: runners.clone(),
         file: None,
     });
-    lab.system(fire.clone()).unwrap();
-    lab.system(fire).expect_err("a second leader fires it for the same time");
+    lab.apply_as_system(fire.clone()).unwrap();
+    lab.apply_as_system(fire).expect_err("a schedule cannot fire twice for the same due time");
     lab.assign(runners[0], host).unwrap();
-    lab.pass(5);
-    lab.system(Command::StopOverdue(StopOverdue {})).unwrap();
+    lab.advance_clock(5);
+    lab.apply_as_system(Command::StopOverdue(StopOverdue {})).unwrap();
     assert!(lab.state.runner(runners[0]).unwrap().marks.overdue);
-    lab.user(Command::RemoveSchedule(RemoveSchedule { id })).unwrap();
+    lab.apply_as_admin(Command::RemoveSchedule(RemoveSchedule { id })).unwrap();
 }

@@ -9,11 +9,15 @@ use super::Lab;
 
 pub(super) fn life(lab: &mut Lab, host: HostId, session: uuid::Uuid, epoch: Epoch) {
     let (since, period) = (lab.state.now(), Period::Hourly);
-    lab.user(Command::SetPrices(SetPrices { date: "2026-01-01".into(), text: "models: {}".into() })).unwrap();
+    lab.apply_as_admin(Command::SetPrices(SetPrices {
+        date: "2026-01-01".into(),
+        text: "models: {}".into(),
+    }))
+    .unwrap();
     for (scope, unit, ms) in [(GLOBAL, Unit::Tokens, 1000), ("project:talks", Unit::MicroUsd, 3_600_000)] {
         let (scope, time_zone, window) =
             (scope.into(), "UTC".into(), Window { since, until: since.plus(ms) });
-        lab.user(Command::SetBudget(SetBudget {
+        lab.apply_as_admin(Command::SetBudget(SetBudget {
             scope,
             period,
             unit,
@@ -46,15 +50,16 @@ pub(super) fn life(lab: &mut Lab, host: HostId, session: uuid::Uuid, epoch: Epoc
         };
         lab.as_host(host, Command::ChargeUsage(ChargeUsage { host, reports: vec![report] })).unwrap();
     }
-    lab.user(Command::ResetBudget(ResetBudget {
+    lab.apply_as_admin(Command::ResetBudget(ResetBudget {
         scope: GLOBAL.into(),
         period: None,
         unit: None,
         remove: false,
     }))
     .unwrap();
-    lab.pass(1000);
+    lab.advance_clock(1000);
     let window = Window { since: since.plus(1000), until: since.plus(3_600_000) };
-    lab.system(Command::RenewBudgets(RenewBudgets { period, time_zone: "UTC".into(), window })).unwrap();
-    lab.system(Command::TrimSpending(TrimSpending { charges_kept: 0 })).unwrap();
+    lab.apply_as_system(Command::RenewBudgets(RenewBudgets { period, time_zone: "UTC".into(), window }))
+        .unwrap();
+    lab.apply_as_system(Command::TrimSpending(TrimSpending { charges_kept: 0 })).unwrap();
 }

@@ -1,9 +1,9 @@
-//! Announces this node's current addresses and version to the cluster if the replicated state has other ones
-//! (rules P21, P22 in docs/protocol.md). The node proposes the change itself. The leader may know only the node's old
+//! Announces this node's current addresses and version to the cluster if they differ from those in the replicated state (rules
+//! P21, P22 in docs/protocol.md). The node normally proposes the change itself. But the leader might know only the node's old
 //! address, and so fail to reach it. A node that hears from no leader therefore asks the other nodes to propose the change.
 //!
-//! Those nodes reply with the node keys that they know. A node that was away for long thereby learns of nodes
-//! that joined meanwhile, and can accept one of them as leader.
+//! Those nodes reply with the *node keys* that they know: the public keys by which nodes identify themselves in TLS. A node that
+//! was away for a long time thereby learns of nodes that joined meanwhile, and can accept one of them as leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,10 +28,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long to wait for contact with the leader before asking the other nodes for help.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between two requests for the list of nodes, while this node has no contact with a leader.
+/// The pause between two requests for the node keys, while this node has no contact with a leader.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long another node may take to propose the announcement and answer.
+/// How long to wait for another node to propose the announcement and answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the announcement failed.
@@ -42,7 +42,7 @@ pub(crate) enum AnnounceError {
 }
 
 /// The task that announces this node.
-pub(crate) struct Announce {
+pub(crate) struct Announcer {
     pub(crate) node: NodeId,
     pub(crate) addresses: NodeAddresses,
     pub(crate) raft: Handle,
@@ -52,14 +52,14 @@ pub(crate) struct Announce {
     pub(crate) registry: Arc<Registry>,
 }
 
-impl Announce {
-    /// Waits until the local state contains this node, and announces it until that is committed. Then keeps
-    /// its list of nodes current until cancelled.
+impl Announcer {
+    /// Waits until this node appears in its own copy of the replicated state. Then announces the node, and retries until the
+    /// announcement is committed. After that it keeps the known node keys current until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), AnnounceError> {
         tokio::select! {
             () = stop.cancelled() => Ok(()),
-            done = self.announce() => {
-                done.inspect_err(|error| tracing::error!(%error, "not announced"))?;
+            result = self.announce() => {
+                result.inspect_err(|error| tracing::error!(%error, "cannot announce this node's addresses"))?;
                 tokio::select! {
                     () = stop.cancelled() => Ok(()),
                     () = self.refresh_node_keys() => Ok(()),
@@ -69,11 +69,12 @@ impl Announce {
     }
 
     /// Asks the other nodes for the node keys that they know, whenever this node has no contact with a leader.
-    /// This node refuses a leader whose key it does not know, and could otherwise never catch up.
+    /// This node refuses a leader whose key it does not know, so without the new keys it might never catch up.
     async fn refresh_node_keys(&self) {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
-            if !self.raft.is_fresh() {
+            let has_leader_contact = self.raft.is_fresh();
+            if !has_leader_contact {
                 // The replies to an announcement carry the keys.
                 self.announce_through_peers().await;
             }
@@ -81,17 +82,18 @@ impl Announce {
     }
 
     async fn announce(&self) -> Result<(), AnnounceError> {
-        let mut applied = self.raft.applied();
+        let mut applied_index = self.raft.subscribe_to_applied_index();
         while !self.raft.read(|state| state.node(self.node).is_some()) {
-            if applied.changed().await.is_err() {
+            if applied_index.changed().await.is_err() {
                 return Ok(());
             }
         }
-        // The applied state may be stale, so compare only after `linearize` has brought it up to date.
+        // The local copy of the state might be stale. Compare the announcement with it only after `linearize` has brought it up
+        // to date with the leader.
         loop {
             match tokio::time::timeout(LEADER_TIMEOUT, self.raft.linearize()).await {
                 Ok(Ok(_)) if is_recorded(&self.raft, &self.announcement()) => return Ok(()),
-                Ok(Ok(_)) => match self.raft.propose(entry(self.announcement())).await {
+                Ok(Ok(_)) => match self.raft.propose(build_log_entry(self.announcement())).await {
                     Ok(applied) => return Ok(applied.reply.into_result().map(drop)?),
                     Err(error) => tracing::info!(%error, "this node's addresses were not committed yet"),
                 },
@@ -106,6 +108,8 @@ impl Announce {
             node: self.node,
             addresses: self.addresses.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            // All nodes apply log entries by the rules of one shared *cluster version*. This is the newest that this program
+            // supports.
             max_version: NEWEST_CLUSTER_VERSION,
         }
     }
@@ -130,7 +134,7 @@ impl Announce {
             match tokio::time::timeout(PEER_TIMEOUT, client.announce(request.clone())).await {
                 Ok(Ok(answer)) => self.registry.add_reported_keys(answer.into_inner().trusted),
                 Ok(Err(error)) => {
-                    tracing::debug!(node = %other, %error, "the peer did not pass on this node's addresses");
+                    tracing::debug!(node = %other, %error, "the other node did not propose this node's addresses");
                 }
                 Err(_) => {}
             }
@@ -139,8 +143,8 @@ impl Announce {
     }
 }
 
-/// Whether there is nothing to propose: the applied state already matches `announcement`, or has no such
-/// node.
+/// Whether there is nothing to propose: the local copy of the state already matches `announcement`, or the announced node is not
+/// a member of the cluster.
 pub(crate) fn is_recorded(raft: &Handle, announcement: &SetNodeAddress) -> bool {
     raft.read(|state| {
         state.node(announcement.node).filter(|node| !node.removed).is_none_or(|node| {
@@ -150,19 +154,21 @@ pub(crate) fn is_recorded(raft: &Handle, announcement: &SetNodeAddress) -> bool 
     })
 }
 
-/// The hashes of all node keys that the replicated state currently accepts.
+/// The SHA-256 hashes (`spki`) of all node keys that the cluster currently accepts, each with its node's id.
 pub(crate) fn admitted_node_keys(state: &State) -> Vec<v1::TrustedNode> {
-    let admitted =
-        |key: &&KeyRecord| query::admission(state, &key.spki, &key.identity) == query::Admission::Admitted;
-    let node = |key: &KeyRecord| match key.identity {
+    let is_admitted = |key: &&KeyRecord| {
+        query::check_admission(state, &key.spki, &key.identity) == query::Admission::Admitted
+    };
+    let to_trusted_node = |key: &KeyRecord| match key.identity {
         Actor::Node(node) => Some(v1::TrustedNode { id: node.0, spki_sha256: key.spki.to_vec().into() }),
         _ => None,
     };
-    state.node_keys().filter(admitted).filter_map(node).collect()
+    state.node_keys().filter(is_admitted).filter_map(to_trusted_node).collect()
 }
 
-/// Builds the log entry for an announcement. Its actor is the announced node, regardless of which node proposes it.
-pub(crate) fn entry(announcement: SetNodeAddress) -> Entry {
+/// Builds the Raft log entry for an announcement. The entry names the announced node as its author (`actor`), regardless of which
+/// node proposes it.
+pub(crate) fn build_log_entry(announcement: SetNodeAddress) -> Entry {
     let actor = Actor::Node(announcement.node);
     Entry {
         actor,

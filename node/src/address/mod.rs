@@ -1,5 +1,8 @@
-//! Computes the addresses that this node advertises to others and those that it binds. The values that
-//! `stratavored init` recorded apply unless the configuration or a flag overrides them.
+//! Computes the addresses that this node advertises to others, and the addresses that it listens on. By default they come from
+//! the values that `stratavored init` saved in the data directory. The configuration or a flag can override those values.
+//!
+//! A node has several ports: `grpc` for the API, `quic` for the daemons on the cluster's worker machines, `raft` for other nodes,
+//! `join` for newcomers that have no certificate yet, and `metrics` for Prometheus.
 
 pub(crate) mod announce;
 pub(crate) mod reachable;
@@ -35,8 +38,9 @@ impl std::str::FromStr for Advertise {
             None if text.parse::<Ipv6Addr>().is_ok() => (text, None),
             None => text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port))),
         };
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b':' | b'_');
-        if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.bytes().all(plain) {
+        let is_host_byte =
+            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b':' | b'_');
+        if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.bytes().all(is_host_byte) {
             return Err(invalid());
         }
         let port = port.map(|port| port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(invalid));
@@ -44,22 +48,35 @@ impl std::str::FromStr for Advertise {
     }
 }
 
-/// Chooses each port from the configuration, else from those that `init` has `recorded`, else the default.
-/// `grpc` is the port given with `--advertise`. It ranks between the configured and the recorded gRPC port.
-pub(crate) fn ports(config: &Config, grpc: Option<u16>, recorded: Option<Ports>) -> Ports {
-    let set = &config.daemon;
-    let pick = |set: Option<u16>, recorded: Option<u16>, default| set.or(recorded).unwrap_or(default);
+/// Chooses this node's ports. For each port, the first of these that is set wins: the configured port, `advertised_grpc_port`
+/// (for the gRPC port only), the port that `stratavored init` saved, and the default. `advertised_grpc_port` is the port given
+/// with `--advertise`.
+pub(crate) fn choose_ports(
+    config: &Config,
+    advertised_grpc_port: Option<u16>,
+    saved: Option<Ports>,
+) -> Ports {
+    let configured = &config.daemon;
+    let pick = |configured: Option<u16>, saved: Option<u16>, default| configured.or(saved).unwrap_or(default);
     Ports {
-        grpc: pick(set.grpc_port.or(grpc), recorded.map(|r| r.grpc), daemon::GRPC_PORT),
-        quic: pick(set.quic_port, recorded.map(|r| r.quic), daemon::QUIC_PORT),
-        raft: pick(set.raft_port, recorded.map(|r| r.raft), daemon::RAFT_PORT),
-        join: pick(set.join_port, recorded.map(|r| r.join), daemon::JOIN_PORT),
-        metrics: pick(metrics::port(set, &config.metrics), recorded.map(|r| r.metrics), daemon::METRICS_PORT),
+        grpc: pick(
+            configured.grpc_port.or(advertised_grpc_port),
+            saved.map(|ports| ports.grpc),
+            daemon::GRPC_PORT,
+        ),
+        quic: pick(configured.quic_port, saved.map(|ports| ports.quic), daemon::QUIC_PORT),
+        raft: pick(configured.raft_port, saved.map(|ports| ports.raft), daemon::RAFT_PORT),
+        join: pick(configured.join_port, saved.map(|ports| ports.join), daemon::JOIN_PORT),
+        metrics: pick(
+            metrics::configured_port(configured, &config.metrics),
+            saved.map(|ports| ports.metrics),
+            daemon::METRICS_PORT,
+        ),
     }
 }
 
 /// Formats `HOST:PORT`, with brackets around an IPv6 address.
-pub(crate) fn host_port(host: &str, port: u16) -> String {
+pub(crate) fn format_host_port(host: &str, port: u16) -> String {
     match host.parse::<Ipv6Addr>() {
         Ok(address) => SocketAddr::from((address, port)).to_string(),
         Err(_) => format!("{host}:{port}"),
@@ -67,14 +84,19 @@ pub(crate) fn host_port(host: &str, port: u16) -> String {
 }
 
 /// The addresses at which others reach this node.
-pub(crate) fn advertised(host: &str, ports: Ports) -> NodeAddresses {
-    let at = |port| host_port(host, port);
-    NodeAddresses { grpc: at(ports.grpc), quic: at(ports.quic), raft: at(ports.raft), join: at(ports.join) }
+pub(crate) fn advertised_addresses(host: &str, ports: Ports) -> NodeAddresses {
+    let with_port = |port| format_host_port(host, port);
+    NodeAddresses {
+        grpc: with_port(ports.grpc),
+        quic: with_port(ports.quic),
+        raft: with_port(ports.raft),
+        join: with_port(ports.join),
+    }
 }
 
 /// The addresses that this node binds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Binds {
+pub(crate) struct BindAddresses {
     pub(crate) grpc: SocketAddr,
     pub(crate) quic: SocketAddr,
     pub(crate) raft: SocketAddr,
@@ -83,27 +105,32 @@ pub(crate) struct Binds {
     pub(crate) metrics: Option<SocketAddr>,
 }
 
-/// Returns the addresses to bind: those of the advertised `host`, unless `daemon.listen` is set. Waits for an
-/// address that this machine does not have yet.
+/// Returns the addresses to bind. The IP address comes from the setting `daemon.listen`, or else from the advertised `host`. For
+/// the metrics port it comes from `metrics.prometheus.listen`. If no network interface of this machine has the IP address yet,
+/// this waits for up to a minute.
 ///
 /// # Errors
-/// An address does not appear, or is invalid.
-pub(crate) async fn binds(config: &Config, host: &str, ports: Ports) -> Result<Binds, Failure> {
+/// Fails if an address is invalid, or if this machine still does not have it after the wait.
+pub(crate) async fn resolve_bind_addresses(
+    config: &Config,
+    host: &str,
+    ports: Ports,
+) -> Result<BindAddresses, Failure> {
     let prometheus = &config.metrics.prometheus;
     if prometheus.listen.parse::<IpAddr>().is_err() {
         let message = format!("metrics.prometheus.listen: {:?} is not an IP address", prometheus.listen);
-        return Err(Failure::saying(Code::Usage, message, ""));
+        return Err(Failure::from_message(Code::Usage, message, ""));
     }
-    let ip = listen::own_address(config.daemon.listen.as_deref().unwrap_or(host)).await?;
+    let ip = listen::wait_for_local_address(config.daemon.listen.as_deref().unwrap_or(host)).await?;
     if ip.is_loopback() {
-        reachable::warn_of_loopback(config, host);
+        reachable::warn_if_loopback(config, host);
     }
     let metrics = if prometheus.enabled {
-        Some(SocketAddr::new(listen::own_address(&prometheus.listen).await?, ports.metrics))
+        Some(SocketAddr::new(listen::wait_for_local_address(&prometheus.listen).await?, ports.metrics))
     } else {
         None
     };
-    Ok(Binds {
+    Ok(BindAddresses {
         grpc: (ip, ports.grpc).into(),
         quic: (ip, ports.quic).into(),
         raft: (ip, ports.raft).into(),
@@ -117,33 +144,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advertise_takes_hosts_with_and_without_port() {
+    fn an_advertised_host_is_parsed_with_or_without_a_port() {
         let parse = |text: &str| text.parse::<Advertise>();
-        let of = |host: &str, port| Ok(Advertise { host: host.into(), port });
-        assert_eq!(parse("127.0.0.1"), of("127.0.0.1", None));
-        assert_eq!(parse("node-1.example:7000"), of("node-1.example", Some(7000)));
-        assert_eq!(parse("[::1]:7000"), of("::1", Some(7000)));
-        assert_eq!(parse("[::1]"), of("::1", None));
-        assert_eq!(parse("::1"), of("::1", None));
+        let expected = |host: &str, port| Ok(Advertise { host: host.into(), port });
+        assert_eq!(parse("127.0.0.1"), expected("127.0.0.1", None));
+        assert_eq!(parse("node-1.example:7000"), expected("node-1.example", Some(7000)));
+        assert_eq!(parse("[::1]:7000"), expected("::1", Some(7000)));
+        assert_eq!(parse("[::1]"), expected("::1", None));
+        assert_eq!(parse("::1"), expected("::1", None));
         for bad in ["", ":7000", "a:b", "a:0", "a:70000", "[::1", "a b", "a/b", &"x".repeat(300)] {
-            assert!(parse(bad).is_err(), "{bad:?} passed");
+            assert!(parse(bad).is_err(), "{bad:?} was accepted");
         }
     }
 
     #[test]
-    fn set_ports_beat_recorded_ones_which_beat_defaults() {
+    fn configured_ports_override_saved_ports_and_saved_ports_override_defaults() {
         let mut config = Config::default();
         config.daemon.raft_port = Some(7);
-        let recorded = Ports { grpc: 1, quic: 2, raft: 3, join: 4, metrics: 5 };
-        assert_eq!(ports(&config, None, Some(recorded)), Ports { raft: 7, ..recorded });
-        assert_eq!(ports(&config, Some(9), None).grpc, 9);
-        assert_eq!(ports(&config, None, None).join, daemon::JOIN_PORT);
+        let saved = Ports { grpc: 1, quic: 2, raft: 3, join: 4, metrics: 5 };
+        assert_eq!(choose_ports(&config, None, Some(saved)), Ports { raft: 7, ..saved });
+        assert_eq!(choose_ports(&config, Some(9), None).grpc, 9);
+        assert_eq!(choose_ports(&config, None, None).join, daemon::JOIN_PORT);
     }
 
     #[test]
     fn ipv6_addresses_are_bracketed() {
         let ports = Ports { grpc: 1, quic: 2, raft: 3, join: 4, metrics: 5 };
-        assert_eq!(advertised("::1", ports).grpc, "[::1]:1");
-        assert_eq!(advertised("a.example", ports).join, "a.example:4");
+        assert_eq!(advertised_addresses("::1", ports).grpc, "[::1]:1");
+        assert_eq!(advertised_addresses("a.example", ports).join, "a.example:4");
     }
 }

@@ -1,5 +1,6 @@
-//! Guards against loopback addresses in a cluster of several machines. No other machine can reach a node that
-//! advertises loopback, so either all nodes of a cluster do so or none does (rule P21 in docs/protocol.md).
+//! Guards against loopback addresses in a cluster of several machines. A node *advertises* the address at which other nodes
+//! should connect to it. Other machines cannot reach a loopback address, so either all nodes of a cluster advertise loopback
+//! addresses or none does (rule P21 in docs/protocol.md).
 
 use std::net::{IpAddr, ToSocketAddrs};
 
@@ -15,48 +16,57 @@ fn is_loopback(address: &str) -> bool {
     is_localhost || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Checks that a joining node and the existing nodes can reach each other's addresses. `from` is the source
-/// address of the join request.
+/// Checks that a joining node and the existing nodes can reach each other's addresses. `source_ip` is the address from which the
+/// join request came.
 ///
 /// # Errors
 /// `bad_argument`, with a message that says which node has to advertise another address.
-pub(crate) fn check(state: &State, joiner: &NodeAddresses, from: Option<IpAddr>) -> Result<(), Rejected> {
+pub(crate) fn check_joining_node(
+    state: &State,
+    joiner: &NodeAddresses,
+    source_ip: Option<IpAddr>,
+) -> Result<(), Rejected> {
     let joiner_is_loopback = is_loopback(&joiner.raft);
     let reject = |message: String, advice: &str| Rejected::bad_argument("advertise", message, advice);
-    if joiner_is_loopback && from.is_some_and(|from| !from.is_loopback()) {
+    if joiner_is_loopback && source_ip.is_some_and(|source_ip| !source_ip.is_loopback()) {
         let message =
             format!("the joining node advertises {}, which only its own machine reaches", joiner.raft);
-        return Err(reject(message, "join with --advertise and an address that the other nodes reach"));
+        return Err(reject(
+            message,
+            "join again, and give --advertise an address that the other nodes can reach",
+        ));
     }
     let mut members = state.nodes().filter(|node| !node.removed);
-    let Some(other) = members.find(|node| is_loopback(&node.addresses.raft) != joiner_is_loopback) else {
+    let Some(mismatched_node) = members.find(|node| is_loopback(&node.addresses.raft) != joiner_is_loopback)
+    else {
         return Ok(());
     };
-    let (id, at) = (other.id, &other.addresses.raft);
+    let (id, address) = (mismatched_node.id, &mismatched_node.addresses.raft);
     Err(if joiner_is_loopback {
         reject(
-            format!("the joining node advertises {}, which node {id} at {at} cannot reach", joiner.raft),
-            "join with --advertise and an address that the other nodes reach",
+            format!("the joining node advertises {}, which node {id} at {address} cannot reach", joiner.raft),
+            "join again, and give --advertise an address that the other nodes can reach",
         )
     } else {
         reject(
-            format!("node {id} advertises {at}, which the joining node cannot reach"),
+            format!("node {id} advertises {address}, which the joining node cannot reach"),
             "restart that node with `stratavored run --advertise HOST` first, then join again",
         )
     })
 }
 
-/// Warns if the name `host` resolves only to loopback, as a machine's own name does on Debian and Ubuntu
-/// (127.0.1.1). It is no error, because a cluster on one machine works that way.
-pub(crate) fn warn_of_loopback(config: &Config, host: &str) {
+/// Warns if the name `host` resolves only to loopback, as a machine's own name does on Debian and Ubuntu (127.0.1.1). Unless
+/// `daemon.listen` is set, the node then listens only on loopback. This is not an error, because it works for a cluster on a
+/// single machine.
+pub(crate) fn warn_if_loopback(config: &Config, host: &str) {
     if config.daemon.listen.is_some() || is_loopback(&format!("{host}:0")) {
         return;
     }
-    let ips: Vec<_> = (host, 0).to_socket_addrs().into_iter().flatten().map(|at| at.ip()).collect();
+    let ips: Vec<_> = (host, 0).to_socket_addrs().into_iter().flatten().map(|socket| socket.ip()).collect();
     if let Some(address) = ips.first().filter(|_| ips.iter().all(IpAddr::is_loopback)) {
         tracing::warn!(
-            "{host} is {address} on this machine, so no other machine will reach this node; run it with \
-             --listen 0.0.0.0 (daemon.listen), or advertise its network address"
+            "{host} is {address} on this machine, so no other machine will reach this node; start the node with \
+             --listen 0.0.0.0 (daemon.listen), or advertise the machine's network address"
         );
     }
 }

@@ -1,5 +1,6 @@
-//! `AuditService`: lists who requested which change, and verifies that these records are unaltered. Each record is an event whose hash
-//! covers the previous event's hash. A *verb* is the name of the requested command.
+//! Implements `AuditService`, which lists who requested which change, and verifies that these audit records are unaltered. Each
+//! record is an event in the cluster's history. The events form a hash chain: each event's hash is computed from its content and
+//! the previous event's hash. A *verb* is the name of the requested command.
 
 use stratavore_model::{Command, Rejected};
 use stratavore_proto::v1::{
@@ -11,16 +12,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::api::caller::{Authorized, Read};
 use crate::api::error::ApiError;
 use crate::api::history::{EventPage, page_size};
-use crate::api::{Api, ResponseStream, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::id;
-use crate::history::query::{Found, Query};
+use crate::history::query::{FoundEvent, Query};
 use crate::history::verify::Verification;
 use crate::server::tasks::TaskKind;
 
 impl Api {
     pub(crate) async fn list_audit(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: ListAuditRequest,
     ) -> Result<ListAuditResponse, ApiError> {
         if let Some(unknown) = request.verbs.iter().find(|verb| !Command::NAMES.contains(&verb.as_str())) {
@@ -30,38 +31,45 @@ impl Api {
         }
         let user = request.actor.strip_prefix("user/").map(str::to_owned);
         let query = Query {
-            audited: true,
+            audit_only: true,
+            // `last` asks for the newest page instead of the oldest.
             backwards: request.last,
-            before: request.before.map(id::event_id_of),
-            after: request.after.map(id::event_id_of),
+            before: request.before.map(id::event_id_from_proto),
+            after: request.after.map(id::event_id_from_proto),
             limit: page_size(request.page_size),
             actor: request.actor,
-            project: self.project_to_search(&who, request.project)?,
+            project: self.project_to_search(&caller, request.project)?,
             verbs: request.verbs,
             since_ms: request.since_unix_ms,
             until_ms: request.until_unix_ms,
             ..Query::default()
         };
         let EventPage { found, next, previous, mut note } = Box::pin(self.search_history(query)).await?;
-        // An empty page may be due to a mistyped user name.
+        // An empty page might be due to a mistyped user name. If so, say that in `note`, a remark that is shown with the results.
         if let Some(user) = user
             && found.is_empty()
             && !self.raft.read(|state| user.parse().is_ok_and(|name| state.user(&name).is_some()))
         {
             note = format!("the cluster has no user \"{user:.80}\"");
         }
-        Ok(ListAuditResponse { entries: found.into_iter().map(to_entry).collect(), next, previous, note })
+        Ok(ListAuditResponse {
+            entries: found.into_iter().map(to_audit_entry).collect(),
+            next,
+            previous,
+            note,
+        })
     }
 
     pub(crate) async fn verify_audit(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: VerifyAuditRequest,
     ) -> Result<ResponseStream<VerifyAuditResponse>, ApiError> {
-        self.confirm_read().await?;
-        // `None` requires the permission in all projects, because the hashes cover the events of all.
-        self.raft.read(|state| who.require(state, None))?;
-        let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
+        self.confirm_state_is_current().await?;
+        // Passing no project requires read permission for the whole cluster, because the hash chain runs through the events of
+        // all projects.
+        self.raft.read(|state| caller.require_permission(state, None))?;
+        let (sender, receiver) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let verification = Verification {
             history: self.history.clone(),
             raft: self.raft.clone(),
@@ -73,8 +81,8 @@ impl Api {
     }
 }
 
-fn to_entry(found: Found) -> AuditEntry {
-    let Found { shown: event, request: [verb, arguments, outcome], .. } = found;
+fn to_audit_entry(found: FoundEvent) -> AuditEntry {
+    let FoundEvent { api_event: event, request: [verb, arguments, outcome], .. } = found;
     AuditEntry {
         id: event.id,
         time_unix_ms: event.time_unix_ms,

@@ -1,5 +1,6 @@
-//! Implements `stratavore cluster snapshot FILE`. The node that receives the call writes a backup and streams it to the caller. A backup
-//! contains the private key of the cluster's CA, so the node keeps no copy.
+//! Implements `stratavore cluster snapshot FILE`. The node that receives the call writes a backup (a snapshot of the
+//! replicated state) and streams it to the caller. A backup contains the private key of the cluster's CA, so the node keeps no
+//! copy.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,45 +18,54 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Administer, Authorized};
 use crate::api::error::ApiError;
-use crate::api::{Api, ResponseStream, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::id;
 use crate::server::tasks::TaskKind;
 
 /// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The time in which a newly committed key reaches all agents and is stored by them. The backup is not reported as complete before that,
-/// since the whole cluster could be lost right afterwards.
+/// How long it takes for the public key that `reserve_node` registers to reach all host agents (the daemons on the hosts) and be
+/// saved by them. The backup is not reported as complete until this time has passed, because all nodes could be lost right after
+/// the backup.
 const KEY_PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
-type Item = Result<SaveSnapshotResponse, ApiError>;
+type StreamItem = Result<SaveSnapshotResponse, ApiError>;
 
 impl Api {
-    /// Starts a backup. The last message of the stream has its size and Raft index.
-    pub(super) fn backup(&self, who: &Authorized<Administer>) -> ResponseStream<SaveSnapshotResponse> {
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let (raft, stop, actor) = (self.raft.clone(), self.tasks.token().clone(), who.actor().clone());
+    /// Starts a backup, and returns the stream that carries it. The last message gives the backup's size and Raft log index.
+    pub(super) fn start_backup(
+        &self,
+        caller: &Authorized<Administer>,
+    ) -> ResponseStream<SaveSnapshotResponse> {
+        let (sender, receiver) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+        let (raft, stop, actor) =
+            (self.raft.clone(), self.tasks.cancellation_token().clone(), caller.actor().clone());
         // The name is random so that concurrent backups do not collide. The file is unlinked as soon as it is open for reading.
         let path = self.data_dir.join(format!("backup-{}", uuid::Uuid::new_v4().simple()));
         self.tasks.spawn_infallible(TaskKind::Subscription, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = out.closed() => {}
-                sent = send(&raft, actor, path, &out) => if let Err(error) = sent {
-                    // The client may have disconnected.
-                    out.send(Err(error)).await.ok();
+                () = sender.closed() => {}
+                result = send_backup(&raft, actor, path, &sender) => if let Err(error) = result {
+                    // Sending fails if the client has disconnected, which is harmless.
+                    sender.send(Err(error)).await.ok();
                 }
             }
         });
-        ReceiverStream::new(stream)
+        ReceiverStream::new(receiver)
     }
 }
 
-/// Generates and registers a key for the node that a restore of this backup will create, so that agents already trust that node (rule P18
-/// in docs/protocol.md). Returns `None` while the cluster version is too old for this (rule P22). A backup without such a key can
-/// still be restored, but each host must then be pointed to the new node by hand.
+/// Prepares the identity of the node that a restore of this backup will create. It generates a key pair and registers the public
+/// key now, so that host agents will already trust that node (rule P18 in docs/protocol.md).
+///
+/// Returns `None` if the cluster has not enabled this feature yet, because its upgrade from an older release is not finalized
+/// (rule P22). A backup without such a key can still be restored, but an operator must then configure each host for the new node
+/// by hand.
 async fn reserve_node(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode>, ApiError> {
     let key = KeyPair::generate().map_err(|error| ApiError::Backup(error.to_string()))?;
+    // `spki` is the hash of the public key (its SubjectPublicKeyInfo).
     let command = Command::ReserveNode(ReserveNode { spki: key.public().hash().0 });
     let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
     match raft.propose(entry).await?.reply {
@@ -66,39 +76,45 @@ async fn reserve_node(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode
     }
 }
 
-/// Writes a backup to `path` and streams it to `out`.
-async fn send(raft: &Handle, actor: Actor, path: PathBuf, out: &mpsc::Sender<Item>) -> Result<(), ApiError> {
-    let failed = |error: std::io::Error| ApiError::Backup(error.to_string());
+/// Writes a backup to `path` and streams it to `sender`.
+async fn send_backup(
+    raft: &Handle,
+    actor: Actor,
+    path: PathBuf,
+    sender: &mpsc::Sender<StreamItem>,
+) -> Result<(), ApiError> {
+    let to_api_error = |error: std::io::Error| ApiError::Backup(error.to_string());
     let reserved = reserve_node(raft, actor).await?;
-    let key_propagated =
+    let key_propagation_timer =
         tokio::time::sleep(if reserved.is_some() { KEY_PROPAGATION_TIME } else { Duration::ZERO });
-    let temporary = TemporaryFile(path);
-    let header = raft.snapshot_to_file(&temporary.0, reserved).await;
+    let temporary_file = TemporaryFile(path);
+    let header = raft.snapshot_to_file(&temporary_file.0, reserved).await;
     let header = header.map_err(|error| ApiError::Backup(error.to_string()))?;
-    let mut file = File::open(&temporary.0).await.map_err(failed)?;
-    drop(temporary);
-    let mut bytes = 0;
+    let mut file = File::open(&temporary_file.0).await.map_err(to_api_error)?;
+    drop(temporary_file);
+    let mut total_bytes = 0;
     loop {
         let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
-        if file.read_buf(&mut chunk).await.map_err(failed)? == 0 {
+        if file.read_buf(&mut chunk).await.map_err(to_api_error)? == 0 {
             break;
         }
-        bytes += chunk.len() as u64;
+        total_bytes += chunk.len() as u64;
         let data = SaveSnapshotResponse { data: chunk.freeze(), ..Default::default() };
-        if out.send(Ok(data)).await.is_err() {
+        if sender.send(Ok(data)).await.is_err() {
             return Ok(());
         }
     }
-    let end = SaveSnapshotResponse {
-        bytes,
+    let last_message = SaveSnapshotResponse {
+        bytes: total_bytes,
         applied_index: header.index,
+        // A number that rises each time the cluster is restored from a backup or recovered by force.
         incarnation: header.incarnation,
         cluster_id: header.cluster_id.to_string(),
         ..Default::default()
     };
-    key_propagated.await;
-    // The client may have disconnected.
-    out.send(Ok(end)).await.ok();
+    key_propagation_timer.await;
+    // Sending fails if the client has disconnected, which is harmless.
+    sender.send(Ok(last_message)).await.ok();
     Ok(())
 }
 
@@ -107,7 +123,7 @@ struct TemporaryFile(PathBuf);
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        // It may not have been created.
+        // The error is ignored, because the file might never have been created.
         std::fs::remove_file(&self.0).ok();
     }
 }

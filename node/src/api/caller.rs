@@ -1,5 +1,9 @@
-//! Authorizes API calls. Every API function takes an [`Authorized`] caller, which only this file can create. The required permission is
-//! therefore part of the function's signature, and the check cannot be forgotten.
+//! Authorizes API calls. Every API function takes an [`Authorized`] caller, which only this file can create. The required
+//! permission is therefore part of the function's signature, and the check cannot be forgotten.
+//!
+//! A user has permissions through *roles*. In ascending order they are viewer, developer, operator and admin, and each is given
+//! either in one project or in the whole cluster. A *runner* is a command that the cluster runs, and a *session* is a
+//! conversation with a coding agent such as Claude Code.
 
 use std::marker::PhantomData;
 
@@ -9,6 +13,7 @@ use stratavore_proto::v1;
 
 use crate::api::Api;
 use crate::api::error::ApiError;
+// Imported under another name, because `Peer` is a permission in this file.
 use crate::identity::admission::Peer as Caller;
 
 /// The permission that a call requires.
@@ -16,17 +21,17 @@ use crate::identity::admission::Peer as Caller;
 pub(crate) enum Permission {
     /// Use gRPC health checks and reflection.
     Probe,
-    /// List users, and manage one's own certificate, devices and notification channels. This needs no role.
+    /// List users, and manage one's own certificate, signed-in browsers and notification channels. This needs no role.
     AnyUser,
     /// Read anything that is not secret.
     Read,
-    /// Start and end runners, use terminals and sessions.
+    /// Start and stop runners, and use their terminals and sessions.
     Operate,
     /// Change a project and its limits.
     Manage,
-    /// Assign roles in a project, or remove the project.
+    /// Act as a project's owner: assign roles in the project, or remove it.
     Own,
-    /// Maintain hosts: label, cordon or drain them.
+    /// Maintain hosts: label them, close them to new runners, or move their runners away.
     Maintain,
     /// Add and remove users, hosts and nodes, and change the cluster as a whole.
     Administer,
@@ -34,24 +39,34 @@ pub(crate) enum Permission {
     Peer,
 }
 
+/// Where a caller must have a role in order to make a call.
+#[derive(Clone, Copy)]
+enum RoleScope {
+    /// Having the role in any one project is enough to start the call. The project that the call concerns is checked later: by
+    /// the handler for a read, and by the Raft state machine for a change.
+    AnyProject,
+    /// The caller must have the role in the whole cluster.
+    Cluster,
+}
+
 impl Permission {
-    /// Returns the lowest role that has the permission, or `None` if no role is needed. The flag is true if having that role in a single
-    /// project is enough to make the call. The project is then checked later: by the handler for a read, and by the state machine for a
-    /// change. `docs/roles.md` lists the result for each request, and a test checks that list.
-    const fn role(self) -> Option<(UserRole, bool)> {
+    /// Returns the lowest role that has the permission and where that role is needed, or `None` if no role is needed.
+    /// `docs/roles.md` lists the required role of each request, and a test checks that list.
+    const fn required_role(self) -> Option<(UserRole, RoleScope)> {
         match self {
             Self::Probe | Self::AnyUser | Self::Peer => None,
-            Self::Read => Some((UserRole::Viewer, true)),
-            Self::Operate => Some((UserRole::Developer, true)),
-            Self::Manage => Some((UserRole::Operator, true)),
-            Self::Own => Some((UserRole::Admin, true)),
-            Self::Maintain => Some((UserRole::Operator, false)),
-            Self::Administer => Some((UserRole::Admin, false)),
+            Self::Read => Some((UserRole::Viewer, RoleScope::AnyProject)),
+            Self::Operate => Some((UserRole::Developer, RoleScope::AnyProject)),
+            Self::Manage => Some((UserRole::Operator, RoleScope::AnyProject)),
+            Self::Own => Some((UserRole::Admin, RoleScope::AnyProject)),
+            Self::Maintain => Some((UserRole::Operator, RoleScope::Cluster)),
+            Self::Administer => Some((UserRole::Admin, RoleScope::Cluster)),
         }
     }
 }
 
-/// A marker type for a permission, with which a handler declares that permission in its signature.
+/// Implemented by one marker type for each permission. A handler names its marker type in its signature, as in
+/// `Authorized<Read>`.
 pub(crate) trait RequiredPermission {
     const PERMISSION: Permission;
 }
@@ -70,22 +85,24 @@ macro_rules! permission_markers {
 
 permission_markers!(AnyUser, Read, Operate, Manage, Own, Maintain, Administer, Peer);
 
-/// Whether this kind of caller can have the permission at all, regardless of roles.
-const fn kind_may_have(actor: &Actor, permission: Permission) -> bool {
+/// Whether this kind of caller (user, node or host) can have the permission at all, regardless of roles.
+const fn caller_kind_can_have(actor: &Actor, permission: Permission) -> bool {
     match (actor, permission) {
         (Actor::User(_), Permission::Peer) => false,
         (Actor::User(_), _) | (Actor::Node(_), Permission::Probe | Permission::Read | Permission::Peer) => {
             true
         }
-        // Hosts use their own QUIC connection and not this API, and `System` is never a caller.
+        // Hosts use their own QUIC connection and not this API. `System` stands for the cluster itself, which makes no calls.
         (Actor::Node(_) | Actor::Host(_) | Actor::System, _) => false,
     }
 }
 
-/// A caller that has the permission `P` in at least one project.
+/// A caller that has passed the check for the permission `P`. If `P` applies to projects, this proves only that the caller has
+/// `P` in at least one project.
 #[derive(Debug, Clone)]
 pub(crate) struct Authorized<P> {
     actor: Actor,
+    /// The hash of the caller's credential; see [`Self::credential_hash`].
     spki: SpkiHash,
     permission: PhantomData<P>,
 }
@@ -96,8 +113,8 @@ impl<P> Authorized<P> {
         &self.actor
     }
 
-    /// Returns the hash that identifies the caller's certificate key, token or device.
-    pub(crate) const fn spki(&self) -> SpkiHash {
+    /// Returns the hash of the caller's credential, which is a certificate's public key, an API token or a browser's cookie.
+    pub(crate) const fn credential_hash(&self) -> SpkiHash {
         self.spki
     }
 }
@@ -107,36 +124,50 @@ impl<P: RequiredPermission> Authorized<P> {
         Roles::of(state, &self.actor)
     }
 
-    /// Whether the caller has the permission in `project`, or in all projects if it is `None`.
-    pub(crate) fn may(&self, state: &State, project: Option<&ProjectName>) -> bool {
-        P::PERMISSION.role().is_none_or(|(role, _)| self.roles(state).has(role, project))
+    /// Whether the caller has the permission in `project`, or in the whole cluster if `project` is `None`.
+    pub(crate) fn is_allowed(&self, state: &State, project: Option<&ProjectName>) -> bool {
+        P::PERMISSION.required_role().is_none_or(|(role, _)| self.roles(state).has(role, project))
     }
 
-    /// Like [`Self::may`], for a project name that is given as text, as in past events.
-    pub(crate) fn may_in_project(&self, state: &State, project: &str) -> bool {
-        self.may(state, None) || self.may(state, project.parse().ok().as_ref())
+    /// Like [`Self::is_allowed`], but takes the project's name as a string, which is how event records store it.
+    pub(crate) fn is_allowed_in_project_named(&self, state: &State, project: &str) -> bool {
+        self.is_allowed(state, None) || self.is_allowed(state, project.parse().ok().as_ref())
     }
 
+    /// Like [`Self::is_allowed`], but returns a `Result`.
+    ///
     /// # Errors
-    /// Returns `not_allowed` if [`Self::may`] is false.
-    pub(crate) fn require(&self, state: &State, project: Option<&ProjectName>) -> Result<(), Rejected> {
-        P::PERMISSION.role().map_or(Ok(()), |(role, _)| self.roles(state).require(role, project))
+    /// Fails with the code `not_allowed` if the caller lacks the permission.
+    pub(crate) fn require_permission(
+        &self,
+        state: &State,
+        project: Option<&ProjectName>,
+    ) -> Result<(), Rejected> {
+        P::PERMISSION.required_role().map_or(Ok(()), |(role, _)| self.roles(state).require(role, project))
     }
 
-    /// Looks a runner up by name or id, and checks the caller's permission in its project.
-    pub(crate) fn runner<'a>(&self, state: &'a State, text: &str) -> Result<&'a RunnerRecord, Rejected> {
-        let runner = query::resolve_runner(state, text)?;
-        self.require(state, Some(&runner.project)).map(|()| runner)
+    /// Looks a runner up by name or id, and checks the caller's permission in the runner's project.
+    pub(crate) fn resolve_runner<'a>(
+        &self,
+        state: &'a State,
+        name_or_id: &str,
+    ) -> Result<&'a RunnerRecord, Rejected> {
+        let runner = query::resolve_runner(state, name_or_id)?;
+        self.require_permission(state, Some(&runner.project)).map(|()| runner)
     }
 
-    /// Removes environment variables and session content from the runners of projects in which the caller is only a viewer.
+    /// Hides sensitive fields of each runner in whose project the caller is only a viewer:
+    /// - `activity_detail`, which says what the coding agent is waiting for;
+    /// - `env`, the environment variables;
+    /// - `message`, the first message to the coding agent;
+    /// - `origin`, the conversation that the session was copied from.
     pub(crate) fn redact<'a>(&self, state: &State, runners: impl IntoIterator<Item = &'a mut v1::Runner>) {
         let roles = self.roles(state);
-        let is_viewer = |runner: &&mut v1::Runner| {
+        let caller_is_only_viewer = |runner: &&mut v1::Runner| {
             !roles.has(UserRole::Developer, None)
                 && !roles.has(UserRole::Developer, runner.project.parse().ok().as_ref())
         };
-        for runner in runners.into_iter().filter(is_viewer) {
+        for runner in runners.into_iter().filter(caller_is_only_viewer) {
             runner.activity_detail.clear();
             let Some(spec) = &mut runner.spec else { continue };
             spec.env.clear();
@@ -148,72 +179,78 @@ impl<P: RequiredPermission> Authorized<P> {
 }
 
 impl Api {
-    /// Refuses a filter that names a project in which the caller lacks the permission. An empty result would wrongly suggest that the
-    /// project has nothing.
-    pub(super) fn require_project_filter<P: RequiredPermission>(
+    /// Refuses a list request that filters by a project in which the caller lacks the permission. Returning an empty list instead
+    /// would wrongly suggest that the project is empty.
+    pub(super) fn check_project_permission<P: RequiredPermission>(
         &self,
-        who: &Authorized<P>,
+        caller: &Authorized<P>,
         project: &str,
     ) -> Result<(), Rejected> {
-        project.parse().map_or(Ok(()), |project| self.raft.read(|state| who.require(state, Some(&project))))
+        project.parse().map_or(Ok(()), |project| {
+            self.raft.read(|state| caller.require_permission(state, Some(&project)))
+        })
     }
 
-    /// Returns the project whose history is searched; empty means all. A search covers one project or all of them, so a caller who may
-    /// not see all must name one, unless they have a role in exactly one.
+    /// Returns the project whose event history to search, given the `project` in the request. An empty name means all projects. A
+    /// search covers either one project or all of them, so a caller who is not allowed to read all projects must name one. If
+    /// such a caller has a role in exactly one project, that project is the default.
     pub(super) fn project_to_search(
         &self,
-        who: &Authorized<Read>,
+        caller: &Authorized<Read>,
         project: String,
     ) -> Result<String, Rejected> {
         self.raft.read(|state| {
-            let own_projects = &who.roles(state).projects;
-            match who.require(state, project.parse().ok().as_ref()) {
-                Err(refusal) if project.is_empty() => match own_projects.keys().next() {
-                    Some(only) if own_projects.len() == 1 => Ok(only.to_string()),
+            let projects_with_role = &caller.roles(state).projects;
+            match caller.require_permission(state, project.parse().ok().as_ref()) {
+                Err(refusal) if project.is_empty() => match projects_with_role.keys().next() {
+                    Some(only_project) if projects_with_role.len() == 1 => Ok(only_project.to_string()),
                     _ => Err(Rejected::new(
                         refusal.code,
                         "your roles cover only some projects",
-                        "name one with --project",
+                        "name a project with --project",
                     )),
                 },
-                answer => answer.map(|()| project),
+                result => result.map(|()| project),
             }
         })
     }
 
-    /// Checks that the caller has the permission `P`. For a permission that applies to projects, having it in any one project is enough.
-    /// `what` names the call in the error.
+    /// Checks that the caller has the permission `P`. For a permission that applies to projects, having it in any one project is
+    /// enough. `call_name` appears in errors.
     pub(crate) async fn authorize<P: RequiredPermission>(
         &self,
         caller: &Caller,
-        what: &str,
+        call_name: &str,
     ) -> Result<Authorized<P>, ApiError> {
-        let who = caller.authorized::<P>(what)?;
-        let check = |state: &State| match (P::PERMISSION.role(), Roles::of(state, &caller.actor)) {
-            (Some((role, true)), roles) if !roles.has_in_any_project(role) => Err(roles.refusal(role, "")),
-            (Some((role, false)), roles) => roles.require(role, None),
-            _ => Ok(()),
-        };
-        if self.raft.read(check).is_err() {
-            // The role may have been given through another node a moment ago, so catch up with the leader and check again.
-            Box::pin(self.confirm_read()).await.ok();
-            self.raft.read(check).inspect_err(
-                |_| tracing::info!(actor = %caller.actor, what, "refused: the caller lacks the role"),
+        let authorized = caller.authorize_by_kind::<P>(call_name)?;
+        let check_role =
+            |state: &State| match (P::PERMISSION.required_role(), Roles::of(state, &caller.actor)) {
+                (Some((role, RoleScope::AnyProject)), roles) if !roles.has_in_any_project(role) => {
+                    Err(roles.missing_role_error(role, ""))
+                }
+                (Some((role, RoleScope::Cluster)), roles) => roles.require(role, None),
+                _ => Ok(()),
+            };
+        if self.raft.read(check_role).is_err() {
+            // Another node might have granted the role a moment ago, so catch up with the leader and check again.
+            Box::pin(self.confirm_state_is_current()).await.ok();
+            self.raft.read(check_role).inspect_err(
+                |_| tracing::info!(actor = %caller.actor, what = call_name, "refused: the caller lacks the role"),
             )?;
         }
-        Ok(who)
+        Ok(authorized)
     }
 }
 
 impl Caller {
-    /// Checks that this kind of caller can have the permission `P`, without looking at roles. `what` names the call in the error.
+    /// Checks that this kind of caller can have the permission `P`, without looking at roles. `call_name` appears in errors.
     ///
     /// # Errors
-    /// Fails if it cannot.
-    fn authorized<P: RequiredPermission>(&self, what: &str) -> Result<Authorized<P>, ApiError> {
+    /// Fails if this kind of caller never has the permission.
+    fn authorize_by_kind<P: RequiredPermission>(&self, call_name: &str) -> Result<Authorized<P>, ApiError> {
         let Self { actor, spki } = self.clone();
-        if !kind_may_have(&actor, P::PERMISSION) {
-            return Err(ApiError::Denied(format!("{actor} may not call {what}")));
+        if !caller_kind_can_have(&actor, P::PERMISSION) {
+            return Err(ApiError::Denied(format!("{actor} may not call {call_name}")));
         }
         Ok(Authorized { actor, spki, permission: PhantomData })
     }
@@ -222,16 +259,16 @@ impl Caller {
     ///
     /// # Errors
     /// Fails if the caller is not a node.
-    pub(crate) fn as_peer(&self) -> Result<Authorized<Peer>, ApiError> {
-        self.authorized("methods that are for nodes only")
+    pub(crate) fn authorize_as_node(&self) -> Result<Authorized<Peer>, ApiError> {
+        self.authorize_by_kind("methods that are for nodes only")
     }
 
-    /// Checks that the caller may use health checks and reflection, the least that any API caller may do.
+    /// Checks that the caller is allowed to use the API at all, which includes health checks and reflection.
     ///
     /// # Errors
-    /// Fails for a host.
-    pub(crate) fn may_probe(&self) -> Result<(), ApiError> {
-        if kind_may_have(&self.actor, Permission::Probe) {
+    /// Fails unless the caller is a user or a node.
+    pub(crate) fn check_api_access(&self) -> Result<(), ApiError> {
+        if caller_kind_can_have(&self.actor, Permission::Probe) {
             return Ok(());
         }
         Err(ApiError::Denied(format!("{} may not use the API", self.actor)))
@@ -244,19 +281,19 @@ mod tests {
 
     #[test]
     fn each_kind_of_caller_gets_exactly_its_permissions() {
-        let may = |actor: &str| {
+        let permissions_of = |actor: &str| {
             let caller = Caller { actor: actor.parse().unwrap(), spki: [0; 32] };
             [
-                caller.may_probe().is_ok(),
-                caller.authorized::<Read>("it").is_ok(),
-                caller.authorized::<Operate>("it").is_ok(),
-                caller.authorized::<Administer>("it").is_ok(),
-                caller.authorized::<Peer>("it").is_ok(),
+                caller.check_api_access().is_ok(),
+                caller.authorize_by_kind::<Read>("a test call").is_ok(),
+                caller.authorize_by_kind::<Operate>("a test call").is_ok(),
+                caller.authorize_by_kind::<Administer>("a test call").is_ok(),
+                caller.authorize_by_kind::<Peer>("a test call").is_ok(),
             ]
         };
-        assert_eq!(may("user/alice"), [true, true, true, true, false]);
-        assert_eq!(may("node/2"), [true, true, false, false, true]);
-        assert_eq!(may("host/0123456789"), [false; 5]);
-        assert_eq!(may("system"), [false; 5]);
+        assert_eq!(permissions_of("user/alice"), [true, true, true, true, false]);
+        assert_eq!(permissions_of("node/2"), [true, true, false, false, true]);
+        assert_eq!(permissions_of("host/0123456789"), [false; 5]);
+        assert_eq!(permissions_of("system"), [false; 5]);
     }
 }

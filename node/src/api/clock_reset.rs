@@ -1,5 +1,9 @@
-//! The logic of `stratavore cluster clock reset`, without I/O. The cluster's time is part of the replicated state and normally never goes
-//! back, so one node with a clock in the future leaves it too far ahead. The reset lowers it again (rule P4 in docs/protocol.md).
+//! The logic of `stratavore cluster clock reset`, without I/O. The cluster's time is part of the replicated state and normally
+//! never goes back. If a node's clock was once set to the future, the cluster's time therefore stays too far ahead, even after
+//! that clock is corrected. The reset lowers the cluster's time again (rule P4 in docs/protocol.md).
+//!
+//! One request can make several *attempts*, each with its own Raft command. A *retry* is the client sending the same request
+//! again.
 
 use std::time::Duration;
 
@@ -7,16 +11,17 @@ use stratavore_model::command::ResetClock;
 use stratavore_model::{Command, Millis, State, VERSION_6};
 use uuid::Uuid;
 
-use crate::health::clock::OFF_MS;
+use crate::health::clock::SKEW_TOLERANCE_MS;
 
-/// The wait before checking that a reset has lasted. Entries that the leader stamped with the wrong time before the reset arrive within
-/// this time, and raise the cluster's time again.
-pub const DECIDED_WITHIN: Duration = Duration::from_millis(200);
-/// How often the reset is repeated if such entries have undone it.
-pub const RESETS_MAX: u8 = 5;
+/// How long to wait after an attempt before checking the cluster's time again. Log entries that got a wrong timestamp before the
+/// reset can still be in flight. They are applied within this delay, and undo the reset by raising the cluster's time.
+pub const RECHECK_DELAY: Duration = Duration::from_millis(200);
+/// The maximum number of attempts after the first. Another attempt is made whenever entries in flight have undone the reset.
+pub const EXTRA_ATTEMPTS_MAX: u8 = 5;
 
-/// Derives a request id that contains no timestamp. The cluster refuses a UUID v7 whose timestamp looks too old (rule P25), and here the
-/// cluster's time is wrong. The result is the same for the same request and attempt.
+/// Derives a request id that contains no timestamp. The cluster refuses a UUID v7 whose timestamp is too far behind the cluster's
+/// time (rule P25). While the cluster's time is ahead, even a new UUID v7 can look that old. The result is the same for the same
+/// request and attempt.
 fn id_without_timestamp(request_id: Uuid, attempt: u8) -> Uuid {
     let mut bytes = request_id.into_bytes();
     bytes[15] ^= attempt;
@@ -25,21 +30,28 @@ fn id_without_timestamp(request_id: Uuid, attempt: u8) -> Uuid {
 
 /// Returns the request id and the command for one attempt to reset the clock. `node_time` is the time of this node's clock.
 #[must_use]
-pub fn reset(state: &State, node_time: Millis, request_id: Uuid, attempt: u8) -> (Uuid, Command) {
+pub fn build_reset_command(
+    state: &State,
+    node_time: Millis,
+    request_id: Uuid,
+    attempt: u8,
+) -> (Uuid, Command) {
     let command = |to| Command::ResetClock(ResetClock { to });
-    if state.is_at(VERSION_6) {
-        // `BY_LEADER` is a placeholder for the leader's time, so every retry has the same content.
-        return (id_without_timestamp(request_id, attempt), command(ResetClock::BY_LEADER));
+    // The cluster version says which features all nodes support. `LEADER_TIME` needs version 6 or later.
+    if state.is_version_at_least(VERSION_6) {
+        // `LEADER_TIME` is a placeholder that the leader replaces with its own time, so every retry has the same command.
+        return (id_without_timestamp(request_id, attempt), command(ResetClock::LEADER_TIME));
     }
-    // In older cluster versions the command contains the time. A retry then has different content, so it needs a different request id.
+    // Before version 6 the command contains this node's time, so a retry has a different command. The cluster refuses a request
+    // id that is reused for a different command, so the id must depend on the time too.
     let id_for_time = Uuid::from_u128(request_id.as_u128() ^ u128::from(node_time.0));
     (id_without_timestamp(id_for_time, attempt), command(node_time))
 }
 
-/// Whether the cluster's time is more than `OFF_MS`, the tolerated clock error, ahead of `node_time`, this node's clock.
+/// Whether the cluster's time is ahead of `node_time`, this node's clock, by more than the tolerated clock error.
 #[must_use]
-pub fn is_ahead(state: &State, node_time: Millis) -> bool {
-    state.now() > node_time.plus(OFF_MS)
+pub fn is_cluster_time_ahead(state: &State, node_time: Millis) -> bool {
+    state.now() > node_time.plus(SKEW_TOLERANCE_MS)
 }
 
 #[cfg(test)]
@@ -47,20 +59,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p25_before_version_6_a_retry_that_names_another_time_is_no_conflict() {
+    fn p25_before_version_6_a_retry_at_a_later_time_has_a_different_request_id() {
         let (state, id) = (State::new(), Uuid::now_v7());
-        let [one, same, later] = [5000, 5000, 5001].map(|node_time| reset(&state, Millis(node_time), id, 0));
-        assert_eq!(one, same);
-        assert!(one.0 != later.0 && one.1 != later.1);
+        let [first, same_time, later] =
+            [5000, 5000, 5001].map(|node_time| build_reset_command(&state, Millis(node_time), id, 0));
+        assert_eq!(first, same_time);
+        assert!(first.0 != later.0 && first.1 != later.1);
     }
 
     #[test]
     fn p25_a_retry_has_the_same_id_and_a_further_attempt_has_a_new_one() {
-        let (one, other) = (Uuid::now_v7(), Uuid::now_v7());
-        assert_eq!(id_without_timestamp(one, 0), id_without_timestamp(one, 0));
-        let made =
-            [id_without_timestamp(one, 0), id_without_timestamp(one, 1), id_without_timestamp(other, 0)];
-        assert_eq!(made.iter().collect::<std::collections::BTreeSet<_>>().len(), 3);
-        assert!(made.iter().all(|id| id.get_version_num() == 8));
+        let (request, other_request) = (Uuid::now_v7(), Uuid::now_v7());
+        assert_eq!(id_without_timestamp(request, 0), id_without_timestamp(request, 0));
+        let ids = [
+            id_without_timestamp(request, 0),
+            id_without_timestamp(request, 1),
+            id_without_timestamp(other_request, 0),
+        ];
+        assert_eq!(ids.iter().collect::<std::collections::BTreeSet<_>>().len(), 3);
+        assert!(ids.iter().all(|id| id.get_version_num() == 8));
     }
 }

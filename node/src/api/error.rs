@@ -1,5 +1,5 @@
-//! The errors of API calls, and their conversion to a [`Refusal`]. That is the form that a caller receives. It has a kind and a stable
-//! reason for programs, and a message and a suggested next step for people.
+//! The errors of API calls, and their conversion to a [`Refusal`], the form in which a caller receives any error. For programs, a
+//! refusal has a kind and a stable reason code. For people, it has a message and a suggested next step.
 
 use std::borrow::Cow;
 
@@ -9,41 +9,44 @@ use stratavore_raft::{EventError, ProposeError, ReadError, TransferError};
 /// An error of an API call.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApiError {
-    /// The request is invalid, or the state does not allow it.
+    /// The request is invalid, or the cluster's state does not allow it.
     #[error(transparent)]
     Rejected(#[from] Rejected),
     /// A change could not be committed through Raft, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
+    /// This node could not confirm that its copy of the cluster's state is up to date.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// The requested events could not be read from the event log.
     #[error(transparent)]
     Events(#[from] EventError),
     /// The leadership could not be transferred to another node.
     #[error(transparent)]
     Transfer(#[from] TransferError),
-    /// An error of the storage for sessions.
+    /// An error of the session store, in which the nodes keep the files of coding-agent sessions.
     #[error(transparent)]
     Store(#[from] stratavore_store::Error),
     /// A backup could not be written.
     #[error("{0}")]
     Backup(String),
-    /// The state is not at the Raft index that an export asked for.
+    /// An export asked for the cluster's state at a certain Raft index, but this node's state is at a different index.
     #[error("{0}")]
-    OtherIndex(String),
-    /// The caller is known but may not do this.
+    ExportIndexMismatch(String),
+    /// The caller is authenticated but is not allowed to make this call.
     #[error("{0}")]
     Denied(String),
     /// This node does not serve the method: the caller is of a newer version, or does not know the API.
     #[error("{0}")]
-    NoMethod(String),
+    UnknownMethod(String),
     /// The connection has no client certificate.
     #[error("{0}")]
     Unauthenticated(String),
-    /// The host's agent did not answer in time or its connection broke.
+    /// The host agent (the daemon on a host) did not answer in time, or its connection broke.
     #[error("{message}")]
     HostUnavailable { message: String },
-    /// The Postgres or RabbitMQ server that receives the event history is unreachable or has returned an error. `next` is the advice.
+    /// The Postgres or RabbitMQ server that receives the event history is unreachable or has returned an error. `next` is the
+    /// suggested next step.
     #[error("{message}")]
     HistoryUnavailable { message: String, next: String },
     /// The call has reached its time limit.
@@ -52,12 +55,13 @@ pub(crate) enum ApiError {
     /// The call was forwarded to another node, which returned this error.
     #[error("{}", .0.message)]
     Relayed(Box<Refusal>),
-    /// A bug: the details are in the log.
+    /// A bug: the details are in this node's diagnostic log.
     #[error("internal error: {0}")]
     Internal(String),
 }
 
-/// The category of an error, named after the gRPC codes. Callers use it to decide whether to retry, and the CLI to choose its exit code.
+/// The category of an error, named after the gRPC codes. Callers use it to decide whether to retry, and the CLI uses it
+/// to choose its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     InvalidArgument,
@@ -82,7 +86,7 @@ pub(crate) struct Refusal {
     /// A stable code for programs, such as `not_leader`.
     pub(crate) reason: Cow<'static, str>,
     pub(crate) message: String,
-    /// What the user can do about it.
+    /// The suggested next step for the user.
     pub(crate) next: String,
     /// The request field that is wrong; empty if there is none.
     pub(crate) field: String,
@@ -105,14 +109,14 @@ impl Refusal {
 
 impl From<ApiError> for Refusal {
     fn from(error: ApiError) -> Self {
-        refusal(error)
+        from_api_error(error)
     }
 }
 
-const CHECK_OUTCOME_HINT: &str = "check whether it took effect, or retry with the same request id";
-const OTHER_NODE_HINT: &str = "retry in a moment, or name another node with --cluster HOST:PORT";
+const CHECK_OUTCOME_HINT: &str = "check whether the request took effect, or retry with the same request id";
+const OTHER_NODE_HINT: &str = "retry in a moment, or choose another node with --cluster HOST:PORT";
 
-fn refusal(error: ApiError) -> Refusal {
+fn from_api_error(error: ApiError) -> Refusal {
     let text = error.to_string();
     match error {
         ApiError::Rejected(rejected) => from_rejected(rejected),
@@ -139,9 +143,9 @@ fn refusal(error: ApiError) -> Refusal {
             Kind::FailedPrecondition,
             "backup_failed",
             text,
-            "look at the node's disk, or ask another node with --cluster HOST:PORT",
+            "check the node's disk, or ask another node with --cluster HOST:PORT",
         ),
-        ApiError::OtherIndex(_) => Refusal::new(
+        ApiError::ExportIndexMismatch(_) => Refusal::new(
             Kind::FailedPrecondition,
             "index_not_applied",
             text,
@@ -151,35 +155,41 @@ fn refusal(error: ApiError) -> Refusal {
             Kind::PermissionDenied,
             "not_allowed",
             text,
-            "use the context of a user: `stratavore login`",
+            "run `stratavore login` to log in as a user who has this permission",
         ),
-        ApiError::NoMethod(_) => Refusal::new(
+        ApiError::UnknownMethod(_) => Refusal::new(
             Kind::Unimplemented,
             "unknown_method",
             text,
-            "use a client of this node's version: `stratavore version`",
+            "use a client of the same version as this node; run `stratavore version` to compare them",
         ),
         ApiError::Unauthenticated(_) => Refusal::new(
             Kind::Unauthenticated,
             "unauthenticated",
             text,
-            "join with `stratavore login` and a user token",
+            "run `stratavore login` with a user token",
         ),
         ApiError::HostUnavailable { .. } => Refusal::new(
             Kind::Unavailable,
             "host_disconnected",
             text,
-            "look at `stratavore hosts`; the runner lives on while its host is cut off",
+            "run `stratavore hosts` to check the host; its commands might still be running",
         ),
         ApiError::HistoryUnavailable { ref next, .. } => {
             Refusal::new(Kind::FailedPrecondition, "history_unavailable", text, next)
         }
-        ApiError::Deadline(_) => {
-            Refusal::new(Kind::DeadlineExceeded, "timeout", text, "retry, or look at `explain`")
-        }
-        ApiError::Internal(_) => {
-            Refusal::new(Kind::Internal, "internal_error", text, "look at the node's log and report it")
-        }
+        ApiError::Deadline(_) => Refusal::new(
+            Kind::DeadlineExceeded,
+            "timeout",
+            text,
+            "retry; if a command is slow to start, run `stratavore explain RUNNER` to see why",
+        ),
+        ApiError::Internal(_) => Refusal::new(
+            Kind::Internal,
+            "internal_error",
+            text,
+            "look at the node's log, and report this as a bug",
+        ),
     }
 }
 
@@ -187,8 +197,10 @@ fn from_store(error: &stratavore_store::Error, text: String) -> Refusal {
     use stratavore_store::Error;
     let (kind, reason, next) = match error {
         Error::Invalid(_) => (Kind::InvalidArgument, "bad_argument", ""),
-        Error::Conflict(_) => (Kind::FailedPrecondition, "store_conflict", "look at `stratavore doctor`"),
-        Error::Deleted => (Kind::NotFound, "session_not_found", "`stratavore sessions` lists what there is"),
+        Error::Conflict(_) => (Kind::FailedPrecondition, "store_conflict", "run `stratavore doctor`"),
+        Error::Deleted => {
+            (Kind::NotFound, "session_not_found", "run `stratavore sessions` to list the existing sessions")
+        }
         Error::Full(_) => (Kind::ResourceExhausted, "store_full", ""),
         Error::Unavailable(_) | Error::Io(_) => (Kind::Unavailable, "store_unavailable", OTHER_NODE_HINT),
     };
@@ -203,6 +215,7 @@ fn from_propose(error: &ProposeError, text: String) -> Refusal {
         ProposeError::Unknown(_) => {
             Refusal::new(Kind::Unavailable, "outcome_unknown", text, CHECK_OUTCOME_HINT)
         }
+        // The leader cannot accept the entry, for example because it runs a version that cannot decode the entry.
         ProposeError::Refused(_) => {
             Refusal::new(Kind::FailedPrecondition, "node_version", text, "upgrade all nodes to one version")
         }
@@ -225,7 +238,7 @@ fn from_transfer(error: &TransferError, text: String) -> Refusal {
             Kind::FailedPrecondition,
             "no_successor",
             text,
-            "look at `stratavore cluster status`: another voter must be reachable and up to date",
+            "run `stratavore cluster status` and check that another voter is reachable and up to date",
         ),
         TransferError::Failed(_) => Refusal::new(
             Kind::DeadlineExceeded,

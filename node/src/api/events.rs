@@ -1,5 +1,6 @@
-//! `EventService`: streams the event log from a given position, and optionally follows new events. A subscription keeps a cursor, and
-//! reads on from it whenever the node has applied more Raft entries, so it cannot miss or repeat an event.
+//! `EventService`: streams the cluster's event log from a given position, and optionally waits for new events. A subscription
+//! keeps a cursor, and continues reading from the cursor whenever the node has applied more Raft entries. This way it cannot skip
+//! or repeat an event.
 
 use stratavore_model::{EventId, EventKind, RecordedEvent, Rejected};
 use stratavore_proto::v1::{EventGap, SubscribeEventsRequest, SubscribeEventsResponse};
@@ -9,15 +10,15 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
 use crate::api::error::ApiError;
-use crate::api::{Api, ResponseStream, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::{event, id};
 use crate::history::pattern;
 use crate::server::tasks::TaskKind;
 
 /// The most events in one streamed message.
-const PAGE: usize = 500;
+const PAGE_EVENTS_MAX: usize = 500;
 
-/// The most type patterns in one request. Nobody needs more, since patterns can have wildcards.
+/// The most type patterns in one request. This is plenty, because one pattern with a wildcard covers many types.
 const TYPES_MAX: usize = 64;
 
 type Sender = mpsc::Sender<Result<SubscribeEventsResponse, ApiError>>;
@@ -25,40 +26,42 @@ type Sender = mpsc::Sender<Result<SubscribeEventsResponse, ApiError>>;
 impl Api {
     pub(crate) async fn subscribe_events(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: SubscribeEventsRequest,
     ) -> Result<ResponseStream<SubscribeEventsResponse>, ApiError> {
-        self.confirm_read().await?;
-        self.require_project_filter(&who, &request.project)?;
+        self.confirm_state_is_current().await?;
+        self.check_project_permission(&caller, &request.project)?;
         let filter = Filter::new(&request)?;
         let cursor = match (request.after, request.follow) {
-            (Some(after), _) => Some(id::event_id_of(after)),
+            (Some(after), _) => Some(id::event_id_from_proto(after)),
             (None, true) => self.raft.newest_event()?,
             (None, false) => None,
         };
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
+        let (out, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let (raft, follow) = (self.raft.clone(), request.follow);
-        let subscription = Subscription { who, raft, filter, cursor, follow, out: out.clone() };
+        let subscription = Subscription { caller, raft, filter, cursor, follow, out: out.clone() };
         self.spawn_stream_task(TaskKind::Subscription, out, subscription.run());
         Ok(ReceiverStream::new(stream))
     }
 }
 
-/// Refuses type patterns that no event can match, since an empty result would hide the typo. `can_fit` tells whether some event can match
-/// a pattern.
-pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> Result<(), Rejected> {
+/// Refuses an event type pattern that no event can match. Such a pattern is a typo, which an empty result would hide. `can_match`
+/// tells whether any event can match a pattern.
+pub(super) fn check_types(patterns: &[String], can_match: fn(&String) -> bool) -> Result<(), Rejected> {
     if patterns.len() > TYPES_MAX {
         let message = format!("{} event types exceed the limit of {TYPES_MAX}", patterns.len());
         return Err(Rejected::bad_argument("types", message, "use a prefix such as 'runner.*'"));
     }
-    let Some(unknown) = patterns.iter().find(|pattern| !can_fit(pattern)) else { return Ok(()) };
-    // List the types of the family that the pattern begins with, and each other family as one wildcard.
+    let Some(unknown) = patterns.iter().find(|pattern| !can_match(pattern)) else { return Ok(()) };
+    // A family is the part of a type before the dot, such as `runner`. If the bad pattern begins with a family, list all types of
+    // that family. Abbreviate each other family, as in `host.*`.
     let suggestion = |kind: &EventKind| match kind.as_str().split_once('.') {
         Some((family, _)) if !unknown.starts_with(family) => format!("{family}.*"),
         _ => kind.to_string(),
     };
     let known =
         Vec::from_iter(EventKind::ALL.iter().map(suggestion).collect::<std::collections::BTreeSet<_>>());
+    // `alerts` is a special pattern, which selects the alert events.
     Err(Rejected::bad_argument(
         "types",
         format!("there is no event type \"{unknown:.80}\""),
@@ -66,7 +69,7 @@ pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> 
     ))
 }
 
-/// The project and event types that a subscriber has asked for. Empty means all.
+/// The project and event types that a subscriber has asked for. An empty field matches every event.
 struct Filter {
     project: String,
     types: Vec<String>,
@@ -86,19 +89,19 @@ impl Filter {
 
 /// The task that serves one subscriber.
 struct Subscription {
-    who: Authorized<Read>,
+    caller: Authorized<Read>,
     raft: Handle,
     filter: Filter,
-    /// Reading continues after this event; with `None`, from the start of the log.
+    /// Reading continues after this event; if it is `None`, reading begins at the start of the event log.
     cursor: Option<EventId>,
-    /// Whether to wait for new events at the end of the log.
+    /// Whether to wait for new events at the end of the event log.
     follow: bool,
     out: Sender,
 }
 
 impl Subscription {
     async fn run(mut self) {
-        let mut applied = self.raft.applied();
+        let mut applied = self.raft.subscribe_to_applied_index();
         loop {
             applied.mark_unchanged();
             match self.send_page().await {
@@ -116,12 +119,12 @@ impl Subscription {
         }
     }
 
-    /// Sends the next page of events. Returns false if the log has no more at the moment.
+    /// Sends the next page of events. Returns false if there are no more events at the moment.
     async fn send_page(&mut self) -> Result<bool, ApiError> {
-        let events = match self.raft.events_after(self.cursor, PAGE) {
+        let events = match self.raft.events_after(self.cursor, PAGE_EVENTS_MAX) {
             Ok(events) => events,
-            Err(EventError::Trimmed { oldest }) => {
-                self.report_gap(oldest).await;
+            Err(EventError::Trimmed { oldest: gap_end }) => {
+                self.report_gap(gap_end).await;
                 return Ok(true);
             }
             Err(error) => return Err(error.into()),
@@ -130,29 +133,38 @@ impl Subscription {
         self.cursor = Some(last.id);
         let mut visible: Vec<_> =
             events.iter().filter(|event| self.filter.matches(event)).map(event::to_proto).collect();
-        self.raft.read(|state| visible.retain(|event| self.who.may_in_project(state, &event.project)));
+        // Keep only the events of projects that the caller is allowed to read.
+        self.raft.read(|state| {
+            visible.retain(|event| self.caller.is_allowed_in_project_named(state, &event.project))
+        });
         if !visible.is_empty() {
-            self.raft.read(|state| event::name_runners(&mut visible, state));
+            self.raft.read(|state| event::fill_in_runner_names(&mut visible, state));
             self.out.send(Ok(SubscribeEventsResponse { events: visible, gap: None })).await.ok();
         }
         Ok(true)
     }
 
-    /// Tells the subscriber that old events were deleted before it read them. Moves the cursor so that reading continues with the oldest
-    /// remaining event (rule P16 in docs/protocol.md).
-    async fn report_gap(&mut self, oldest: EventId) {
-        let gap = EventGap { from: self.cursor.map(id::event_id), to: Some(id::event_id(oldest)) };
+    /// Tells the subscriber that old events were deleted before it read them. Moves the cursor so that reading continues with the
+    /// oldest remaining event (rule P16 in docs/protocol.md).
+    async fn report_gap(&mut self, gap_end: EventId) {
+        let gap = EventGap {
+            from: self.cursor.map(id::event_id_to_proto),
+            to: Some(id::event_id_to_proto(gap_end)),
+        };
         self.out.send(Ok(SubscribeEventsResponse { events: Vec::new(), gap: Some(gap) })).await.ok();
-        // `oldest` is normally the oldest stored event. If none is left, it is the last deleted one, and reading continues after it.
+        // Normally `gap_end` is the oldest stored event, and reading must begin with that event. If no event is stored, `gap_end`
+        // is the last deleted event, and reading continues after it.
         self.cursor = match self.raft.oldest_event() {
-            Ok(Some(kept)) => before(kept),
-            Ok(None) | Err(_) => Some(oldest),
+            Ok(Some(oldest)) => previous_id(oldest),
+            Ok(None) | Err(_) => Some(gap_end),
         };
     }
 }
 
-/// The greatest id below `id`, so that reading after it begins with `id` itself.
-fn before(id: EventId) -> Option<EventId> {
+/// Returns the greatest possible id below `id`. With the result as the cursor, reading begins with `id` itself.
+fn previous_id(id: EventId) -> Option<EventId> {
+    // `index` is the Raft log index of the entry that emitted the event, and `ordinal` numbers the events of that entry.
+    // `incarnation` changes only when the cluster is restored or forcibly recovered.
     let EventId { incarnation, index, ordinal } = id;
     match (ordinal.checked_sub(1), index.checked_sub(1)) {
         (Some(ordinal), _) => Some(EventId { incarnation, index, ordinal }),
@@ -203,10 +215,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_lies_between_an_id_and_the_one_before_it() {
+    fn the_previous_id_is_the_greatest_smaller_id() {
         let id = |index, ordinal| EventId { incarnation: 1, index, ordinal };
-        assert_eq!(before(id(5, 3)), Some(id(5, 2)));
-        assert_eq!(before(id(5, 0)), Some(id(4, u32::MAX)));
-        assert_eq!(before(id(0, 0)), None);
+        assert_eq!(previous_id(id(5, 3)), Some(id(5, 2)));
+        assert_eq!(previous_id(id(5, 0)), Some(id(4, u32::MAX)));
+        assert_eq!(previous_id(id(0, 0)), None);
     }
 }

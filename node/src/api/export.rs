@@ -1,5 +1,5 @@
-//! Implements `stratavore cluster export`, which streams the whole replicated state at one Raft index as JSON, for reading and for
-//! comparing nodes. Keys and other secrets are left out, so an export is not a backup.
+//! Implements `stratavore cluster export`, which streams the whole replicated state at one Raft index as JSON. People use an
+//! export to read the state and to compare nodes. Private keys and other secrets are left out, so an export is not a backup.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use data_encoding::HEXLOWER;
@@ -10,96 +10,108 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::error::ApiError;
-use crate::api::{Api, ResponseStream, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::server::tasks::TaskKind;
 
-/// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
+/// Buffered text is sent once it reaches this size. The size is far below any client's limit for a message, and large enough that
+/// few messages are needed.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Secret fields: the CA's private key, the hashes of tokens, and the environment variables of commands. The variables' names are still
-/// exported.
-const SECRETS: [&str; 3] = ["ca_key_der", "secret_sha256", "env"];
+/// The fields that hold the CA's private key, the hashes of access tokens, and the environment variables of commands. The first
+/// two are omitted, and of `env` only the variable names are exported. The export lists these fields under `left_out`.
+const LEFT_OUT_FIELDS: [&str; 3] = ["ca_key_der", "secret_sha256", "env"];
 
-/// Secret fields that are exported with the text "left out" as their value. The export's `left_out` list does not repeat them, and so
-/// stays as it was in the first release.
-const MASKED: [&str; 4] = ["secret_value", "secret_url", "secret_token", "secret_key"];
+/// Further secret fields, whose values are replaced with the text "left out". They are not added to the `left_out` list, so that
+/// the list is the same as in the exports of Stratavore's first release.
+const MASKED_FIELDS: [&str; 4] = ["secret_value", "secret_url", "secret_token", "secret_key"];
 
-/// Fields that hold bytes, which are exported in hexadecimal.
-const BYTES: [&str; 6] = ["ca_cert_der", "spki", "nonce", "payload", "before", "head"];
+/// Fields that hold binary data, which is exported in hexadecimal. `spki` is the hash of a public key, and `payload` is the hash
+/// of a request. `before` and `head` are hashes that protect the event log against tampering.
+const BINARY_FIELDS: [&str; 6] = ["ca_cert_der", "spki", "nonce", "payload", "before", "head"];
 
-type Item = Result<ExportStateResponse, ApiError>;
+type StreamItem = Result<ExportStateResponse, ApiError>;
 
-/// The state at one index.
+/// The state at one Raft index.
 struct Export {
     index: u64,
     /// A JSON object with the fields that precede the tables, such as the cluster's id.
-    head: Value,
+    header: Value,
     rows: Vec<Row>,
 }
 
 impl Api {
-    /// Starts an export of the state at Raft index `at`, or of the current state if `at` is 0.
+    /// Starts an export of the state at the Raft index `requested_index`, or of the current state if that is 0.
     ///
     /// # Errors
     /// Fails if this node's state is at another index, or if the node cannot confirm with the leader that it is up to date.
-    pub(super) async fn export(&self, at: u64) -> Result<ResponseStream<ExportStateResponse>, ApiError> {
-        // The state at a given index is the same on all nodes, so an index that is already applied needs no confirmation.
-        if at == 0 || at > *self.raft.applied().borrow() {
+    pub(super) async fn stream_state(
+        &self,
+        requested_index: u64,
+    ) -> Result<ResponseStream<ExportStateResponse>, ApiError> {
+        // `linearize` confirms with the leader that this node is up to date. An index that is already applied does not need that,
+        // because the state at a given index is the same on all nodes.
+        if requested_index == 0 || requested_index > *self.raft.subscribe_to_applied_index().borrow() {
             self.raft.linearize().await?;
         }
-        let (index, content) = self.raft.read_at(Export::of);
-        if at != 0 && at != index {
-            return Err(other_index(at, index));
+        let (applied_index, content) = self.raft.read_with_applied_index(Export::from_state);
+        if requested_index != 0 && requested_index != applied_index {
+            return Err(wrong_index_error(requested_index, applied_index));
         }
-        let export = Export { index, ..content };
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let stop = self.tasks.token().clone();
+        let export = Export { index: applied_index, ..content };
+        let (out, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+        let shutdown = self.tasks.cancellation_token().clone();
         self.tasks.spawn_infallible(TaskKind::Subscription, async move {
             tokio::select! {
-                () = stop.cancelled() => {}
-                () = send(export, &out) => {}
+                () = shutdown.cancelled() => {}
+                () = send_export(export, &out) => {}
             }
         });
         Ok(ReceiverStream::new(stream))
     }
 }
 
-/// The error for a request for index `at` while the state is at `index`.
-fn other_index(at: u64, index: u64) -> ApiError {
-    let when =
-        if at > index { "not applied yet" } else { "not the newest any more, and older states are not kept" };
-    ApiError::OtherIndex(format!("index {at} is {when}: the state is at {index}"))
+/// Builds the error for a request that names an index other than the applied one.
+fn wrong_index_error(requested_index: u64, applied_index: u64) -> ApiError {
+    let problem = if requested_index > applied_index {
+        "not applied yet"
+    } else {
+        "not the newest any more, and older states are not kept"
+    };
+    ApiError::ExportIndexMismatch(format!(
+        "index {requested_index} is {problem}: the state is at {applied_index}"
+    ))
 }
 
 impl Export {
     /// Copies the state. The index is left at 0 for the caller to fill in.
-    fn of(state: &State) -> Self {
+    fn from_state(state: &State) -> Self {
         let cluster = state.cluster();
-        let mut head = serde_json::json!({
+        let mut header = serde_json::json!({
             "cluster_id": cluster.map(|cluster| cluster.id.to_string()),
+            // The incarnation rises with each restore from a backup, and with each recovery from a lost quorum.
             "incarnation": state.incarnation(),
             "cluster_version": cluster.map(|cluster| cluster.version),
             "digest": HEXLOWER.encode(&state.digest()),
-            "left_out": SECRETS,
+            "left_out": LEFT_OUT_FIELDS,
         });
-        head.sort_all_objects();
-        Self { index: 0, head, rows: state.rows().collect() }
+        header.sort_all_objects();
+        Self { index: 0, header, rows: state.rows().collect() }
     }
 }
 
-async fn send(export: Export, out: &mpsc::Sender<Item>) {
+async fn send_export(export: Export, out: &mpsc::Sender<StreamItem>) {
     let mut writer = ChunkWriter { buffer: BytesMut::new(), index: export.index, out };
     // An error only means that the client has disconnected.
-    drop(write(&export, &mut writer).await);
+    drop(write_json(&export, &mut writer).await);
 }
 
 struct Disconnected;
 
-async fn write(export: &Export, writer: &mut ChunkWriter<'_>) -> Result<(), Disconnected> {
+async fn write_json(export: &Export, writer: &mut ChunkWriter<'_>) -> Result<(), Disconnected> {
     writer.put("{\"apiVersion\":\"stratavore.v1\",\"kind\":\"StateExport\"").await?;
     writer.put(&format!(",\"applied_index\":{}", export.index)).await?;
-    if let Value::Object(head) = &export.head {
-        for (key, value) in head {
+    if let Value::Object(header) = &export.header {
+        for (key, value) in header {
             writer.put(&format!(",\n\"{key}\":{value}")).await?;
         }
     }
@@ -112,13 +124,14 @@ async fn write(export: &Export, writer: &mut ChunkWriter<'_>) -> Result<(), Disc
         // The rows are ordered by table.
         while let Some(row) = rows.next_if(|row| row.table() == table) {
             writer.put(separator).await?;
-            writer.put(&readable(row).to_string()).await?;
+            writer.put(&row_to_json(row).to_string()).await?;
             separator = ",\n";
         }
         writer.put("]").await?;
     }
     writer.put("}}\n").await?;
     writer.flush().await?;
+    // An empty message tells the client that the export is complete.
     writer.send(Bytes::new()).await
 }
 
@@ -146,8 +159,8 @@ const fn table_name(table: Table) -> &'static str {
     }
 }
 
-/// Converts a row to JSON without the enclosing variant name and without secrets, and with bytes in hexadecimal.
-fn readable(row: &Row) -> Value {
+/// Converts a row to JSON. The name of the `Row` variant and all secrets are removed, and binary data is written in hexadecimal.
+fn row_to_json(row: &Row) -> Value {
     let value = serde_json::to_value(row).unwrap_or_else(|error| Value::String(error.to_string()));
     let mut inner = match value {
         Value::Object(outer) => outer.into_iter().next().map_or(Value::Null, |(_, inner)| inner),
@@ -157,6 +170,7 @@ fn readable(row: &Row) -> Value {
     redact(inner)
 }
 
+/// Removes secrets and converts binary data to hexadecimal, at every depth of `value`.
 fn redact(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
@@ -170,9 +184,9 @@ fn redact(value: Value) -> Value {
 fn redact_field((key, value): (String, Value)) -> Option<(String, Value)> {
     let value = match key.as_str() {
         "env" => variable_names(&value),
-        key if MASKED.contains(&key) => "left out".into(),
-        key if SECRETS.contains(&key) => return None,
-        key if BYTES.contains(&key) => hex(&value).unwrap_or_else(|| redact(value)),
+        key if MASKED_FIELDS.contains(&key) => "left out".into(),
+        key if LEFT_OUT_FIELDS.contains(&key) => return None,
+        key if BINARY_FIELDS.contains(&key) => bytes_to_hex(&value).unwrap_or_else(|| redact(value)),
         _ => redact(value),
     };
     Some((key, value))
@@ -184,9 +198,9 @@ fn variable_names(pairs: &Value) -> Value {
     Value::Array(pairs.filter_map(|pair| pair.get(0).cloned()).collect())
 }
 
-fn hex(bytes: &Value) -> Option<Value> {
-    let byte = |value: &Value| value.as_u64().and_then(|value| u8::try_from(value).ok());
-    let bytes: Option<Vec<u8>> = bytes.as_array()?.iter().map(byte).collect();
+fn bytes_to_hex(bytes: &Value) -> Option<Value> {
+    let to_byte = |value: &Value| value.as_u64().and_then(|value| u8::try_from(value).ok());
+    let bytes: Option<Vec<u8>> = bytes.as_array()?.iter().map(to_byte).collect();
     Some(Value::String(HEXLOWER.encode(&bytes?)))
 }
 
@@ -194,7 +208,7 @@ fn hex(bytes: &Value) -> Option<Value> {
 struct ChunkWriter<'a> {
     buffer: BytesMut,
     index: u64,
-    out: &'a mpsc::Sender<Item>,
+    out: &'a mpsc::Sender<StreamItem>,
 }
 
 impl ChunkWriter<'_> {
@@ -226,8 +240,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_left_out_and_bytes_can_be_read() {
-        let cluster = readable(&Row::Cluster(Arc::new(ClusterRecord {
+    fn secrets_are_left_out_and_binary_fields_are_hexadecimal() {
+        let cluster = row_to_json(&Row::Cluster(Arc::new(ClusterRecord {
             id: "0123456789abcdef".parse().unwrap(),
             incarnation: Incarnation { n: 1, nonce: [0xab; 16] },
             created_at: Millis(1),
@@ -254,7 +268,7 @@ mod tests {
         assert_eq!(cluster["former_cas"][0]["ca_cert_der"], "02fe");
         assert_eq!(cluster["incarnation"]["nonce"], "ab".repeat(16));
         assert!(cluster.get("ca_key_der").is_none() && !cluster.to_string().contains("42"), "{cluster}");
-        let token = readable(&Row::from(TokenRecord {
+        let token = row_to_json(&Row::from(TokenRecord {
             id: "0123456789".parse().unwrap(),
             role: Role::User,
             secret_sha256: [7; 32],
@@ -276,8 +290,8 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_the_state_is_not_at_is_refused_with_the_reason() {
-        assert!(other_index(9, 7).to_string().contains("not applied yet: the state is at 7"));
-        assert!(other_index(5, 7).to_string().contains("older states are not kept: the state is at 7"));
+    fn the_error_for_a_wrong_index_says_whether_it_is_too_new_or_too_old() {
+        assert!(wrong_index_error(9, 7).to_string().contains("not applied yet: the state is at 7"));
+        assert!(wrong_index_error(5, 7).to_string().contains("older states are not kept: the state is at 7"));
     }
 }

@@ -1,5 +1,8 @@
-//! `HostService`: lists hosts, and changes their labels, resources and availability. A host's gateway is the node to which it is
-//! connected. A host's lease is the time for which it still counts as present without further contact. Only the leader tracks leases.
+//! The handlers of the gRPC service `HostService`, which lists and manages the hosts. A *host* is a machine on which the cluster
+//! runs users' commands, called *runners*.
+//!
+//! A host's *gateway* is the node to which the host is connected. A host's *lease* is the time for which it still counts as
+//! present without further contact. Only the Raft leader tracks how much of each lease is left.
 
 use std::time::Duration;
 
@@ -19,25 +22,41 @@ use crate::api::error::ApiError;
 use crate::convert::{command, constraints, host, id};
 
 impl Api {
-    /// Converts a host for a response, and adds its connection and lease. A host whose gateway is another node counts as connected
-    /// if the state says that it is ready. `lease_ms_left` is the leader's report, for use when this node is not the leader.
-    pub(super) fn host(&self, record: &HostRecord, state: &State, lease_ms_left: Option<i64>) -> Host {
-        // The lease of a cluster's only host never expires (rule P13 in docs/protocol.md).
-        let expires = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
-        // `silence` is how long the host has not renewed its lease. It is `None` unless this node leads.
-        let left = record.host_epoch.and_then(|epoch| self.renewals.silence(record.id, epoch)).map(|age| {
-            let left = Duration::from_millis(record.lease.ttl_ms).saturating_sub(age);
-            i64::try_from(left.as_millis()).unwrap_or(i64::MAX)
-        });
-        let is_elsewhere = record.gateway.is_some_and(|gateway| gateway != self.node);
+    /// Converts a host's record to its protobuf message, and adds whether the host is connected and how much of its lease is
+    /// left. `leader_lease_ms_left` is the remaining lease as reported by the leader, and is used if this node is not the leader.
+    pub(super) fn host_for_response(
+        &self,
+        record: &HostRecord,
+        state: &State,
+        leader_lease_ms_left: Option<i64>,
+    ) -> Host {
+        // A lease is `Unbounded`, and never expires, if the host is the only one in the cluster (rule P13 in docs/protocol.md).
+        let can_expire = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
+        // `silent_for` is the time since the host last renewed its lease, which only the leader knows. `host_epoch` identifies
+        // the host's current period in the cluster; that period ends when the host is declared dead.
+        let local_lease_ms_left = record
+            .host_epoch
+            .and_then(|epoch| self.renewals.silence_duration(record.id, epoch))
+            .map(|silent_for| {
+                let remaining = Duration::from_millis(record.lease.ttl_ms).saturating_sub(silent_for);
+                i64::try_from(remaining.as_millis()).unwrap_or(i64::MAX)
+            });
+        // `hub` holds only this node's connections. A host with another gateway counts as connected whenever its record says
+        // `Ready`.
+        let has_other_gateway = record.gateway.is_some_and(|gateway| gateway != self.node);
         let connected =
-            record.state == HostState::Ready && (is_elsewhere || self.hub.connected(record).is_some());
-        host::to_proto(record, state, left.or(lease_ms_left).filter(|_| expires), connected)
+            record.state == HostState::Ready && (has_other_gateway || self.hub.get_current(record).is_some());
+        host::to_proto(
+            record,
+            state,
+            local_lease_ms_left.or(leader_lease_ms_left).filter(|_| can_expire),
+            connected,
+        )
     }
 
     fn host_from_reply(&self, state: &State, reply: &Reply) -> Option<Host> {
         let Reply::Host(id) = reply else { return None };
-        state.host(*id).map(|record| self.host(record, state, None))
+        state.host(*id).map(|record| self.host_for_response(record, state, None))
     }
 }
 
@@ -47,102 +66,127 @@ impl Api {
         _: Authorized<Read>,
         request: ListHostsRequest,
     ) -> Result<ListHostsResponse, ApiError> {
-        let (info, leases) = tokio::join!(self.prepare_read(request.read), self.survey_leader());
-        let info = info?;
-        // `shared` is the use of the resources that belong to the whole cluster and not to one host.
+        // `prepare_read` waits until this node's state is current, unless the request accepts stale data. `survey_leader` asks
+        // the leader how much of each lease is left.
+        let (read_info, leader_report) = tokio::join!(self.prepare_read(request.read), self.survey_leader());
+        let read_info = read_info?;
+        // `shared` says how much is in use of each resource that belongs to the whole cluster rather than to one host.
         let (hosts, shared) = self.raft.read(|state| {
             let is_included =
                 |record: &&HostRecord| request.include_removed || record.state != HostState::Removed;
-            let to_response = |record: &HostRecord| self.host(record, state, leases.lease_ms_left(record.id));
-            (state.hosts().filter(is_included).map(to_response).collect(), constraints::shared(state))
+            let to_response = |record: &HostRecord| {
+                self.host_for_response(record, state, leader_report.lease_ms_left(record.id))
+            };
+            (
+                state.hosts().filter(is_included).map(to_response).collect(),
+                constraints::shared_resource_usage_to_proto(state),
+            )
         });
-        Ok(ListHostsResponse { hosts, shared, info: Some(info) })
+        Ok(ListHostsResponse { hosts, shared, info: Some(read_info) })
     }
 
+    /// Cordons or uncordons a host. A cordoned host gets no new runners.
     pub(crate) async fn set_host_cordon(
         &self,
-        who: Authorized<Maintain>,
+        caller: Authorized<Maintain>,
         mut request: SetHostCordonRequest,
     ) -> Result<SetHostCordonResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
         let respond = |state: &State, reply: &Reply| {
             self.host_from_reply(state, reply).map(|host| SetHostCordonResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(command::cordon(request)), respond).await
+        self.propose_and_respond(&caller, &request_id, Ok(command::cordon(request)), respond).await
     }
 
     pub(crate) async fn label_host(
         &self,
-        who: Authorized<Maintain>,
+        caller: Authorized<Maintain>,
         mut request: LabelHostRequest,
     ) -> Result<LabelHostResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
         let respond = |state: &State, reply: &Reply| {
             self.host_from_reply(state, reply).map(|host| LabelHostResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(command::label(request)), respond).await
+        self.propose_and_respond(&caller, &request_id, Ok(command::label(request)), respond).await
     }
 
+    /// Adds and removes taints. A taint is a tag that keeps runners off a host unless they were launched to tolerate that tag.
     pub(crate) async fn taint_host(
         &self,
-        who: Authorized<Maintain>,
+        caller: Authorized<Maintain>,
         TaintHostRequest { request_id, host, add, remove }: TaintHostRequest,
     ) -> Result<TaintHostResponse, ApiError> {
         let respond = |state: &State, reply: &Reply| {
             self.host_from_reply(state, reply).map(|host| TaintHostResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(Command::TaintHost(TaintHost { host, add, remove })), respond).await
+        self.propose_and_respond(
+            &caller,
+            &request_id,
+            Ok(Command::TaintHost(TaintHost { host, add, remove })),
+            respond,
+        )
+        .await
     }
 
+    /// Sets the amounts of countable resources, such as licences, that a host has. If `host` is empty, this sets the amounts that
+    /// belong to the whole cluster, which the response lists in `shared`.
     pub(crate) async fn set_resources(
         &self,
-        who: Authorized<Maintain>,
+        caller: Authorized<Maintain>,
         SetResourcesRequest { request_id, host, amounts }: SetResourcesRequest,
     ) -> Result<SetResourcesResponse, ApiError> {
         let respond = |state: &State, reply: &Reply| {
             Some(SetResourcesResponse {
                 host: self.host_from_reply(state, reply),
-                shared: constraints::shared(state),
+                shared: constraints::shared_resource_usage_to_proto(state),
             })
         };
-        self.mutate(&who, &request_id, Ok(Command::SetResources(SetResources { host, amounts })), respond)
-            .await
+        self.propose_and_respond(
+            &caller,
+            &request_id,
+            Ok(Command::SetResources(SetResources { host, amounts })),
+            respond,
+        )
+        .await
     }
 
     pub(crate) async fn remove_host(
         &self,
-        who: Authorized<Administer>,
+        caller: Authorized<Administer>,
         mut request: RemoveHostRequest,
     ) -> Result<RemoveHostResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
         let respond = |state: &State, reply: &Reply| {
             self.host_from_reply(state, reply).map(|host| RemoveHostResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(command::remove_host(request)), respond).await
+        self.propose_and_respond(&caller, &request_id, Ok(command::remove_host(request)), respond).await
     }
 
+    /// Cordons a host, and moves those of its runners that can be moved to other hosts.
     pub(crate) async fn drain_host(
         &self,
-        who: Authorized<Maintain>,
+        caller: Authorized<Maintain>,
         DrainHostRequest { request_id, host }: DrainHostRequest,
     ) -> Result<DrainHostResponse, ApiError> {
         let respond = |state: &State, reply: &Reply| {
             self.host_from_reply(state, reply).map(|host| DrainHostResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(Command::DrainHost(DrainHost { host })), respond).await
+        self.propose_and_respond(&caller, &request_id, Ok(Command::DrainHost(DrainHost { host })), respond)
+            .await
     }
 
     pub(crate) async fn declare_host_dead(
         &self,
-        who: Authorized<Maintain>,
+        caller: Authorized<Maintain>,
         DeclareHostDeadRequest { request_id, host, seen }: DeclareHostDeadRequest,
     ) -> Result<DeclareHostDeadResponse, ApiError> {
         let respond = |state: &State, reply: &Reply| {
             self.host_from_reply(state, reply).map(|host| DeclareHostDeadResponse { host: Some(host) })
         };
-        // `seen` is the log position of the state that the operator saw. The command fails if the host got runners after that.
-        let seen = seen.map(id::epoch_of);
+        // `seen` is the Raft log position at which the operator last read the state. The command fails if runners were placed on
+        // the host after that position. The position has the type `Epoch`, but is not the host's `host_epoch`.
+        let seen = seen.map(id::epoch_from_proto);
         let command = Command::DeclareHostDead(DeclareHostDead { host, seen });
-        self.mutate(&who, &request_id, Ok(command), respond).await
+        self.propose_and_respond(&caller, &request_id, Ok(command), respond).await
     }
 }

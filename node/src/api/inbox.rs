@@ -1,11 +1,19 @@
-//! `InboxService`: the questions that sessions ask people, such as for permission to run a command, and the policies that answer them
-//! automatically. Questions are part of a conversation, so the viewer role may not see them.
+//! `InboxService`: the questions that coding-agent sessions ask people, such as for permission to run a command, and the policies
+//! that answer them automatically. A question reveals part of a session's conversation. Users with only the viewer role are not
+//! allowed to read conversations, so every call here requires the `Operate` permission, which that role lacks.
+//!
+//! A question is *pending* until it is *closed*. A pending question has the state `open` until it is answered, and then `sent`
+//! until the coding agent confirms the answer.
+//!
+//! `propose_and_respond` proposes a command to Raft, waits until it is applied, and builds the response with the given closure.
 
 use std::time::Duration;
 
 use stratavore_model::command::{AddPolicy, AnswerQuestion, RemovePolicy};
-use stratavore_model::inbox::{ALLOW, DENY, QUESTION_BYTES_MAX, QuestionRecord, resolve, visible};
-use stratavore_model::query::known_project;
+use stratavore_model::inbox::{
+    ALLOW, DENY, QUESTION_BYTES_MAX, QuestionRecord, escape_invisible, resolve_question,
+};
+use stratavore_model::query::require_project;
 use stratavore_model::{Command, ProjectName, Rejected, State, canonical, session};
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
 use tokio::sync::mpsc;
@@ -19,56 +27,63 @@ use crate::convert::{id, inbox};
 use crate::link::relay::RelayError;
 use crate::peer::terminal::HostRoute;
 use crate::server::tasks::TaskKind;
-use crate::sessions::questions::changed;
+use crate::sessions::questions::wait_for_question_change;
 
-/// The most questions in one response, so that it stays below the size limit of a message.
+/// The most questions in one response, so that the response stays below the size limit of a gRPC message.
 const LISTED_MAX: usize = 500;
-/// The time limit for fetching a question's full text from its host.
+/// The time limit for fetching a question's full text from the host that runs its session.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Selects the questions that a caller has asked for and may see.
+/// Selects the questions that match a request and that the caller is allowed to see.
 struct Filter {
-    who: Authorized<Operate>,
+    caller: Authorized<Operate>,
     project: Option<ProjectName>,
     session: Option<Uuid>,
 }
 
 impl Filter {
-    /// `name` names a session. An empty `project` or `name` selects all.
-    fn new(state: &State, who: Authorized<Operate>, project: &str, name: &str) -> Result<Self, Rejected> {
+    /// An empty `project` selects all projects, and an empty `session_name` selects all sessions.
+    fn new(
+        state: &State,
+        caller: Authorized<Operate>,
+        project: &str,
+        session_name: &str,
+    ) -> Result<Self, Rejected> {
         let project: Option<ProjectName> = id::parse_optional("project", project)?;
         if let Some(project) = &project {
-            who.require(state, Some(project))?;
-            known_project(state, project)?;
+            caller.require_permission(state, Some(project))?;
+            require_project(state, project)?;
         }
-        let session = (!name.is_empty()).then(|| session::resolve(state, name)).transpose()?;
-        session.map_or(Ok(()), |session| who.require(state, Some(&session.project)))?;
-        Ok(Self { who, project, session: session.map(|session| session.id) })
+        let session =
+            (!session_name.is_empty()).then(|| session::resolve(state, session_name)).transpose()?;
+        session.map_or(Ok(()), |session| caller.require_permission(state, Some(&session.project)))?;
+        Ok(Self { caller, project, session: session.map(|session| session.id) })
     }
 
-    /// Returns the pending questions, and how many did not fit the response. With `all`, closed questions are listed too.
-    fn list(&self, state: &State, all: bool) -> (Vec<v1::Question>, u32) {
-        let is_selected = |row: &&QuestionRecord| {
-            self.project.as_ref().is_none_or(|project| *project == row.project)
-                && self.session.is_none_or(|session| session == row.session)
-                && self.who.may(state, Some(&row.project))
+    /// Returns the pending questions, and the number of questions that did not fit into the response. If `with_closed` is set,
+    /// closed questions are listed too.
+    fn list(&self, state: &State, with_closed: bool) -> (Vec<v1::Question>, u32) {
+        let is_selected = |record: &&QuestionRecord| {
+            self.project.as_ref().is_none_or(|project| *project == record.project)
+                && self.session.is_none_or(|session| session == record.session)
+                && self.caller.is_allowed(state, Some(&record.project))
         };
-        let mut rows: Vec<_> = state.pending_questions().filter(is_selected).collect();
-        rows.sort_by_key(|row| row.asked_at);
-        if all {
+        let mut records: Vec<_> = state.pending_questions().filter(is_selected).collect();
+        records.sort_by_key(|record| record.asked_at);
+        if with_closed {
             let mut closed: Vec<_> =
-                state.questions().filter(|row| row.closed.is_some()).filter(is_selected).collect();
-            closed.sort_by_key(|row| std::cmp::Reverse(row.asked_at));
-            rows.extend(closed);
+                state.questions().filter(|record| record.closed.is_some()).filter(is_selected).collect();
+            closed.sort_by_key(|record| std::cmp::Reverse(record.asked_at));
+            records.extend(closed);
         }
-        let more = u32::try_from(rows.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX);
-        rows.truncate(LISTED_MAX);
-        rows.sort_by_key(|row| row.asked_at);
-        (rows.into_iter().map(inbox::question).collect(), more)
+        let omitted = u32::try_from(records.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX);
+        records.truncate(LISTED_MAX);
+        records.sort_by_key(|record| record.asked_at);
+        (records.into_iter().map(inbox::question_to_proto).collect(), omitted)
     }
 }
 
-/// Refuses overlong text before it is proposed, so that it does not take space in the Raft log.
+/// Refuses overlong text early, so that it does not take up space in the Raft log.
 fn check_length(field: &str, text: &str) -> Result<(), Rejected> {
     if text.len() <= QUESTION_BYTES_MAX {
         return Ok(());
@@ -80,42 +95,46 @@ fn check_length(field: &str, text: &str) -> Result<(), Rejected> {
 impl Api {
     pub(crate) async fn list_questions(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::ListQuestionsRequest,
     ) -> Result<v1::ListQuestionsResponse, ApiError> {
         // This waits until the local state includes everything that is committed.
         self.prepare_read(None).await?;
         self.raft.read(|state| {
+            let with_closed = request.all;
             let (questions, more) =
-                Filter::new(state, who, &request.project, &request.session)?.list(state, request.all);
+                Filter::new(state, caller, &request.project, &request.session)?.list(state, with_closed);
             Ok(v1::ListQuestionsResponse { questions, more })
         })
     }
 
     pub(crate) async fn watch_questions(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::WatchQuestionsRequest,
     ) -> Result<ResponseStream<v1::WatchQuestionsResponse>, ApiError> {
         self.prepare_read(None).await?;
-        let filter = self.raft.read(|state| Filter::new(state, who, &request.project, &request.session))?;
+        let filter =
+            self.raft.read(|state| Filter::new(state, caller, &request.project, &request.session))?;
         // Each message holds the whole list and replaces the previous one, so a slow reader needs no queue.
         let (out, stream) = mpsc::channel(1);
-        let (raft, mut changes) = (self.raft.clone(), self.raft.changes());
+        let (raft, mut changes) = (self.raft.clone(), self.raft.subscribe_to_changes());
         self.spawn_stream_task(TaskKind::Subscription, out.clone(), async move {
             let mut last_sent = None;
             while let Ok(permit) = out.reserve().await {
                 let with_closed = false;
                 let (questions, more) = raft.read(|state| filter.list(state, with_closed));
-                let states: Vec<_> =
-                    questions.iter().map(|listed| (listed.id.clone(), listed.state == "open")).collect();
-                let current = Some((states, more));
+                let ids_and_open_flags: Vec<_> = questions
+                    .iter()
+                    .map(|question| (question.id.clone(), question.state == "open"))
+                    .collect();
+                let current = Some((ids_and_open_flags, more));
                 if last_sent != current {
                     last_sent = current;
                     permit.send(Ok(v1::WatchQuestionsResponse { questions, more }));
                 }
-                // This waits until a question may have changed. It returns false when the node stops.
-                if !changed(&mut changes).await {
+                // The wait returns false when the node stops.
+                if !wait_for_question_change(&mut changes).await {
                     return;
                 }
             }
@@ -125,45 +144,57 @@ impl Api {
 
     pub(crate) async fn get_question(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::GetQuestionRequest,
     ) -> Result<v1::GetQuestionResponse, ApiError> {
         self.prepare_read(None).await?;
-        let row = self.raft.read(|state| {
-            let row = resolve(state, &request.question)?;
-            who.require(state, Some(&row.project)).map(|()| row.clone())
+        let record = self.raft.read(|state| {
+            let record = resolve_question(state, &request.question)?;
+            caller.require_permission(state, Some(&record.project)).map(|()| record.clone())
         })?;
-        let fetched = match row.closed {
-            Some(_) => Err("its host keeps a question only while it is open".to_owned()),
+        let fetched = match record.closed {
+            Some(_) => {
+                Err("the session's host keeps the full text only until the question is closed".to_owned())
+            }
             None => {
-                match tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.fetch_from_host(&who, &row))).await {
+                match tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.fetch_from_host(&caller, &record)))
+                    .await
+                {
                     Ok(fetched) => fetched.map_err(|error| error.to_string()),
-                    Err(_) => Err("its host does not answer".to_owned()),
+                    Err(_) => Err("the session's host does not answer".to_owned()),
                 }
             }
         };
-        // `visible` escapes control characters and invisible ones.
+        // If the fetch failed, the response still has the stored question, and `problem` says why the full text is missing.
         let (full_text, input_json, problem) = match fetched {
-            Ok(reply) => (visible(&reply.text), reply.input_json, String::new()),
+            Ok(reply) => (escape_invisible(&reply.text), reply.input_json, String::new()),
             Err(problem) => (String::new(), String::new(), problem),
         };
-        Ok(v1::GetQuestionResponse { question: Some(inbox::question(&row)), full_text, input_json, problem })
+        Ok(v1::GetQuestionResponse {
+            question: Some(inbox::question_to_proto(&record)),
+            full_text,
+            input_json,
+            problem,
+        })
     }
 
-    /// Fetches the full text of a question from its host, since the state holds only the beginning of a long one.
+    /// Fetches the full text of a question from the session's host. The replicated state holds only the beginning of a long
+    /// question.
     async fn fetch_from_host(
         &self,
-        who: &Authorized<Operate>,
-        row: &QuestionRecord,
+        caller: &Authorized<Operate>,
+        record: &QuestionRecord,
     ) -> Result<v1::QuestionReply, ApiError> {
-        let route = self
-            .raft
-            .read(|state| HostRoute::for_host(state.host(row.host)?, self.node, &self.hub, &self.channels));
-        let not_connected =
-            || ApiError::HostUnavailable { message: "its host is not connected to any node".into() };
-        let stream = stream_header::Request::Question(v1::QuestionStream { id: row.id.clone() });
-        let (sender, receiver) =
-            route.ok_or_else(not_connected)?.0.open(row.host, who.actor(), stream).await?;
+        // The route leads to the host agent, either directly or through the node to which that agent is connected.
+        let route = self.raft.read(|state| {
+            HostRoute::for_host(state.host(record.host)?, self.node, &self.hub, &self.channels)
+        });
+        let not_connected = || ApiError::HostUnavailable {
+            message: "the session's host is not connected to any node".into(),
+        };
+        let stream = stream_header::Request::Question(v1::QuestionStream { id: record.id.clone() });
+        let (route, _) = route.ok_or_else(not_connected)?;
+        let (sender, receiver) = route.open(record.host, caller.actor(), stream).await?;
         sender.finish();
         match receiver.single_reply().await? {
             host_stream_reply::Reply::Question(reply) => Ok(reply),
@@ -173,65 +204,77 @@ impl Api {
 
     pub(crate) async fn answer_question(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::AnswerQuestionRequest,
     ) -> Result<v1::AnswerQuestionResponse, ApiError> {
         let v1::AnswerQuestionRequest { request_id, question, choice, text, through } = request;
         [("text", &text), ("choice", &choice), ("through", &through)]
             .into_iter()
             .try_for_each(|(field, text)| check_length(field, text))?;
-        // A known full id is unambiguous even in an outdated state. For a prefix or an unknown id, catch up first.
+        // `question` is a question's id or a prefix of it. A full id that this node knows is unambiguous even if the node's state
+        // is outdated. In all other cases, wait until the state is up to date.
         if self.raft.read(|state| state.question(&question).is_none()) {
             self.prepare_read(None).await?;
         }
-        let id = self.raft.read(|state| resolve(state, &question).map(|row| row.id.clone()))?;
+        let id =
+            self.raft.read(|state| resolve_question(state, &question).map(|record| record.id.clone()))?;
         // `through` records how the answer arrived, for example `cli` or `web`.
         let through = if through.is_empty() { "api".into() } else { through };
         let command = Command::AnswerQuestion(AnswerQuestion { id: id.clone(), choice, text, through });
         let respond = |state: &State, _: &_| {
-            Some(v1::AnswerQuestionResponse { question: state.question(&id).map(inbox::question) })
+            Some(v1::AnswerQuestionResponse { question: state.question(&id).map(inbox::question_to_proto) })
         };
-        self.mutate(&who, &request_id, Ok(command), respond).await
+        self.propose_and_respond(&caller, &request_id, Ok(command), respond).await
     }
 
+    /// Adds a policy that allows or denies a coding agent's requests to use `tool`, such as `Bash`. It applies to the requests
+    /// whose shell command, path or URL matches `pattern`.
     pub(crate) async fn add_policy(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::AddPolicyRequest,
     ) -> Result<v1::AddPolicyResponse, ApiError> {
         let v1::AddPolicyRequest { request_id, project, tool, pattern, choice } = request;
-        self.require_project_filter(&who, &project)?;
+        self.check_project_permission(&caller, &project)?;
         check_length("tool", &tool).and_then(|()| check_length("pattern", &pattern))?;
         if ![ALLOW, DENY].contains(&choice.as_str()) {
-            return Err(
-                Rejected::bad_argument("choice", "a policy allows or denies", "use allow or deny").into()
-            );
+            return Err(Rejected::bad_argument(
+                "choice",
+                "the choice of a policy must be allow or deny",
+                "use allow or deny",
+            )
+            .into());
         }
-        // The policy's id is derived from the request, so that a retry gets the same one.
+        // The policy's id is derived from the request, so that a retry gets the same id.
         let id = data_encoding::HEXLOWER
-            .encode(&canonical::hash(&(who.actor(), id::request_id(&request_id)?))[..5]);
+            .encode(&canonical::hash(&(caller.actor(), id::parse_request_id(&request_id)?))[..5]);
         let project = id::parse_optional("project", &project)?;
         let command =
             Command::AddPolicy(AddPolicy { id: id.clone(), project, tool, pattern, allows: choice == ALLOW });
         let respond = |state: &State, _: &_| {
-            Some(v1::AddPolicyResponse { policy: state.policy(&id).map(|row| inbox::policy(row, state)) })
+            Some(v1::AddPolicyResponse {
+                policy: state.policy(&id).map(|record| inbox::policy_to_proto(record, state)),
+            })
         };
-        self.mutate(&who, &request_id, Ok(command), respond).await
+        self.propose_and_respond(&caller, &request_id, Ok(command), respond).await
     }
 
     pub(crate) async fn list_policies(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::ListPoliciesRequest,
     ) -> Result<v1::ListPoliciesResponse, ApiError> {
         self.prepare_read(None).await?;
         self.raft.read(|state| {
-            let Filter { who, project: wanted, .. } = Filter::new(state, who, &request.project, "")?;
+            let Filter { caller, project: wanted, .. } = Filter::new(state, caller, &request.project, "")?;
             let is_shown = |project: &ProjectName| {
-                who.may(state, Some(project)) && wanted.as_ref().is_none_or(|wanted| wanted == project)
+                caller.is_allowed(state, Some(project))
+                    && wanted.as_ref().is_none_or(|wanted| wanted == project)
             };
-            let rows = state.policies().filter(|row| row.project.as_ref().is_none_or(is_shown));
-            let mut policies: Vec<_> = rows.map(|row| inbox::policy(row, state)).collect();
+            // A policy without a project is always listed. It applies to every project in which its author is allowed to answer
+            // tool requests.
+            let records = state.policies().filter(|record| record.project.as_ref().is_none_or(is_shown));
+            let mut policies: Vec<_> = records.map(|record| inbox::policy_to_proto(record, state)).collect();
             policies.sort_by_key(|policy| policy.created_at_unix_ms);
             Ok(v1::ListPoliciesResponse { policies })
         })
@@ -239,11 +282,14 @@ impl Api {
 
     pub(crate) async fn remove_policy(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::RemovePolicyRequest,
     ) -> Result<v1::RemovePolicyResponse, ApiError> {
         check_length("policy", &request.policy)?;
         let command = Command::RemovePolicy(RemovePolicy { id: request.policy });
-        self.mutate(&who, &request.request_id, Ok(command), |_, _| Some(v1::RemovePolicyResponse {})).await
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
+            Some(v1::RemovePolicyResponse {})
+        })
+        .await
     }
 }

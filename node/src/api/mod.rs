@@ -1,9 +1,12 @@
-//! The node's API, independent of the transport, with roughly one file per service. Each function takes an authorized caller and a
-//! request, proposes a command to Raft or reads the state, and builds the response. The transports (`grpc` and `web`) authenticate the
-//! caller and carry the messages.
+//! The node's API, independent of the transport, with roughly one file per service. Each handler takes an authorized caller and a
+//! request, proposes a command to Raft or reads the replicated state, and builds the response. The transports (`grpc` and `web`)
+//! authenticate the caller and carry the messages.
 //!
-//! A node is quarantined when its state differs from that of the majority. It then refuses calls until it has copied their state (rule
-//! P24 in docs/protocol.md).
+//! A *runner* is a command that the cluster runs on a host, and a *launch* is a request to start runners. A *session* is a
+//! conversation with a coding agent, such as Claude Code, together with its files.
+//!
+//! A node is *quarantined* when its state differs from that of the majority of nodes. It then refuses calls until it has copied
+//! the majority's state (rule P24 in docs/protocol.md).
 
 mod audit;
 mod backup;
@@ -13,24 +16,24 @@ pub(crate) mod caller;
 mod certificate;
 pub(crate) mod clock_reset;
 mod cluster;
+mod dry_run;
 pub(crate) mod error;
 mod events;
 mod export;
-pub(crate) mod for_runner;
-mod hand_over;
 mod history;
 mod hosts;
 mod inbox;
+mod leadership_transfer;
 mod notify;
 pub(crate) mod page;
-mod preview;
+mod peer_status;
 mod projects;
 mod quotas;
+pub(crate) mod runner_calls;
 mod runners;
 mod schedules;
 mod secrets;
 mod sessions;
-mod survey;
 mod terminal;
 mod terminal_audit;
 mod tokens;
@@ -53,7 +56,7 @@ use crate::convert::id;
 use crate::health::clock::Clock;
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
-use crate::leader::liveness::Renewals;
+use crate::leader::liveness::RenewalQueue;
 use crate::leader::speculative::SpeculativePlacer;
 use crate::link::certificate::Issuer;
 use crate::link::hub::Hub;
@@ -63,28 +66,28 @@ use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::sessions::Sessions;
 
-/// The size limit of a request: that of a Raft entry (rule P23), plus the fields around it.
+/// The maximum size of an encoded request. It equals the size limit of a Raft entry (rule P23).
 pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
-/// The most messages that are queued for a slow reader of a stream. When the queue is full, the sender waits. A watch call that
-/// falls too far behind sends the full state again.
-const STREAM_QUEUE: usize = 16;
+/// The maximum number of messages that are queued for a slow reader of a response stream. When the queue is full, the sender
+/// waits. A call that streams changes of the state can miss some while it waits, and then sends the full state again.
+const STREAM_QUEUE_CAPACITY: usize = 16;
 
-/// How long the proposal of a change is retried under its request id. This is long enough for several elections. If the caller has a
-/// shorter deadline, the call is dropped then, which ends the retries.
+/// How long the node keeps retrying to commit a change. This is long enough for several elections. The retries end earlier if the
+/// caller's own deadline passes, because the call is then cancelled.
 const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a read waits for a leader: an election takes two seconds.
+/// How long a read waits for a leader. This leaves time for several elections, which take two seconds each.
 const READ_WAIT_LIMIT: Duration = Duration::from_secs(6);
 
-/// The pause between two attempts to confirm a read.
+/// The pause between two attempts to confirm that the local state is current.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long `status` waits for a quorum to confirm its read. After that it reports that there is no quorum, and marks its response as
-/// stale.
+/// How long the call behind `stratavore status` waits for a quorum to confirm that the local state is current. After that time
+/// the call reports that there is no quorum, and marks its response as stale.
 const STATUS_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A stream of responses; an error is its last item.
+/// A stream of responses. It ends after the first error.
 pub(crate) type ResponseStream<T> = ReceiverStream<Result<T, ApiError>>;
 
 /// Everything the services share.
@@ -92,100 +95,113 @@ pub(crate) struct Api {
     /// This node.
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
-    /// Proposes entries to Raft. It adds the placements on hosts to a launch, if they can be predicted.
+    /// Proposes entries to Raft. For a launch, it also tries to choose the runners' hosts in advance, and proposes that choice
+    /// along with the launch.
     pub(crate) placer: SpeculativePlacer,
-    /// The connections from the hosts' agents to this node.
+    /// The connections to this node from host agents (the daemons on the hosts).
     pub(crate) hub: Hub,
-    /// Queues the hosts' lease renewals, and knows how long each host has been silent.
-    pub(crate) renewals: Renewals,
+    /// Queues the hosts' lease renewals (heartbeats), and knows how long each host has been silent.
+    pub(crate) renewals: RenewalQueue,
+    /// Spawns background tasks, and cancels them when the node stops.
     pub(crate) tasks: Tasks,
     /// Connections to the API ports of the other nodes.
     pub(crate) channels: Channels,
     pub(crate) clock: Clock,
+    /// Gives access to the cluster's past events.
     pub(crate) history: History,
+    /// Notifies people of cluster events, for example by e-mail.
     pub(crate) notifier: Notifier,
     /// This node's store of session data.
     pub(crate) sessions: Sessions,
     /// Reads a project's `.stratavore.yaml` from the hosts.
     pub(crate) project_files: ProjectFiles,
     /// The table of sessions and runners that the web page's clients share.
-    pub(crate) overview: page::Overview,
-    /// The directory in which checkpoints of a session's files are compared.
+    pub(crate) overview: page::OverviewCache,
+    /// The scratch directory for computing diffs between saved versions of a session's files.
     pub(crate) diff_dir: page::DiffDir,
     /// Issues certificates.
     pub(crate) issuer: Issuer,
     /// Whether this node is quarantined.
     pub(crate) quarantine: Quarantine,
-    /// When this node started.
-    pub(crate) started: Instant,
-    /// Where a backup is written before it is sent.
+    pub(crate) started_at: Instant,
+    /// The node's data directory. The API writes a backup there before sending it to the caller.
     pub(crate) data_dir: PathBuf,
-    /// The URL of the web page for browsers without a certificate, if `web.url` is configured.
+    /// The configured `web.url`, if any. Browsers that have no client certificate reach the web page at this address.
     pub(crate) web_origin: Option<String>,
 }
 
 impl Api {
-    /// Returns the current time for responses. The state's own time is not enough, since it advances only when an entry is applied.
-    fn time(&self, state: &State) -> Millis {
+    /// Returns the current time to use in responses. `state.now()` alone would lag, because it advances only when an entry is
+    /// applied.
+    fn current_time(&self, state: &State) -> Millis {
         self.clock.now().max(state.now())
     }
 
-    /// Proposes a command for the caller and waits until it is applied. A repeated `request_id` takes effect only once. `respond` then
-    /// builds the response from the state and the command's reply.
+    /// Proposes a command for the caller and waits until it is applied. Requests with the same `request_id` take effect only
+    /// once. `respond` then builds the response from the state and the command's reply. `command` is an `Err` if the handler
+    /// could not build a valid command from the request; this method then returns that error.
     ///
     /// # Errors
     /// Fails if the command is rejected or could not be committed.
-    async fn mutate<P: RequiredPermission, T>(
+    async fn propose_and_respond<P: RequiredPermission, T>(
         &self,
-        who: &Authorized<P>,
+        caller: &Authorized<P>,
         request_id: &str,
         command: Result<Command, Rejected>,
         respond: impl FnOnce(&State, &Reply) -> Option<T>,
     ) -> Result<T, ApiError> {
         self.check_not_quarantined()?;
-        let request_id = Some(id::request_id(request_id)?);
+        let request_id = Some(id::parse_request_id(request_id)?);
         let entry =
-            Entry { actor: who.actor().clone(), request_id, at: id::now(), term: None, command: command? };
-        // `since` is the cluster version that the command needs.
+            Entry { actor: caller.actor().clone(), request_id, at: id::now(), term: None, command: command? };
+        // `since` returns the lowest cluster version that allows the command. `check_finalized` explains cluster versions.
         if entry.command.since() >= VERSION_6 {
             self.check_finalized("this request").await?;
         }
         let reply = self.placer.propose(entry, MUTATION_TIMEOUT).await?.reply.into_result()?;
         self.raft.read(|state| respond(state, &reply)).ok_or_else(|| {
-            ApiError::Internal(format!("the reply {reply:?} does not fit the request, or its object is gone"))
+            ApiError::Internal(format!(
+                "the reply {reply:?} does not match the request, or refers to a deleted object"
+            ))
         })
     }
 
     /// # Errors
     /// Fails if this node is quarantined.
     fn check_not_quarantined(&self) -> Result<(), ApiError> {
-        self.quarantine.check().map_err(|why| ReadError::Unavailable(why).into())
+        self.quarantine.check_can_serve().map_err(|reason| ReadError::Unavailable(reason).into())
     }
 
-    /// Refuses a feature until the operator has finalized the upgrade from the first release. Nodes of that release cannot read new
-    /// commands, and would ignore new fields of old ones (rule P22). `what` names the feature in the error.
+    /// Refuses a feature that needs cluster version 6, unless the cluster has that version. The *cluster version* determines
+    /// which features are enabled. An operator raises it, or *finalizes* the upgrade, after updating every node. Until then some
+    /// nodes might run an older release, which cannot read the new commands and would ignore new fields of existing commands
+    /// (rule P22). `feature` names the feature in the error.
     ///
     /// # Errors
     /// Returns `not_finalized` until the upgrade is finalized.
-    async fn check_finalized(&self, what: &str) -> Result<(), ApiError> {
-        let is_finalized = || self.raft.read(|state| state.is_at(VERSION_6));
-        // The local state may lag, so it catches up before the request is refused.
+    async fn check_finalized(&self, feature: &str) -> Result<(), ApiError> {
+        let is_finalized = || self.raft.read(|state| state.is_version_at_least(VERSION_6));
+        // The local state might be out of date, so let it catch up and check again before refusing.
         if is_finalized() || self.prepare_read(None).await.map(|_| is_finalized())? {
             return Ok(());
         }
-        let next = "update every node, then run `stratavore cluster finalize`";
-        Err(Rejected::new(Code::NotFinalized, format!("{what} needs cluster version {VERSION_6}"), next)
-            .into())
+        let next_step = "update every node, then run `stratavore cluster finalize`";
+        Err(Rejected::new(
+            Code::NotFinalized,
+            format!("{feature} needs cluster version {VERSION_6}"),
+            next_step,
+        )
+        .into())
     }
 
-    /// Waits until the local state includes everything that is committed, unless `read` allows a stale result. Retries during an
-    /// election. Returns how current the state is.
+    /// Waits until the local state includes everything that is committed, unless `options` allows a stale result. Retries during
+    /// an election. Returns the position of the local state in the Raft log, and whether that state might be stale.
     ///
     /// # Errors
-    /// Fails if no quorum confirms the read within [`READ_WAIT_LIMIT`].
-    async fn prepare_read(&self, read: Option<v1::ReadOptions>) -> Result<v1::ReadInfo, ApiError> {
+    /// Fails if no quorum confirms that the local state is current within [`READ_WAIT_LIMIT`].
+    async fn prepare_read(&self, options: Option<v1::ReadOptions>) -> Result<v1::ReadInfo, ApiError> {
         self.check_not_quarantined()?;
-        if read.is_some_and(|read| read.stale) {
+        if options.is_some_and(|options| options.stale) {
             return Ok(self.stale_read_info());
         }
         let deadline = Instant::now() + READ_WAIT_LIMIT;
@@ -200,42 +216,48 @@ impl Api {
         }
     }
 
-    /// Waits until the local state includes everything that is committed, for calls that have no stale mode.
+    /// Waits until the local state includes everything that is committed, for calls that never accept a stale result.
     ///
     /// # Errors
-    /// Fails if no quorum confirms the read. Unlike [`Self::prepare_read`], it does not retry.
-    async fn confirm_read(&self) -> Result<(), ApiError> {
+    /// Fails if no quorum confirms that the local state is current. Unlike [`Self::prepare_read`], this method does not retry.
+    async fn confirm_state_is_current(&self) -> Result<(), ApiError> {
         self.check_not_quarantined()?;
         Ok(self.raft.linearize().await.map(drop)?)
     }
 
-    /// Spawns `work`, which writes to the response stream `out`. The task ends early if the reader disconnects, the node stops, or the
-    /// node is quarantined; in the last case the reader gets an error.
+    /// Spawns `work`, which writes to the response stream `out`. The task ends early if the reader disconnects, the node stops,
+    /// or the node is quarantined; in the last case the reader gets an error.
     fn spawn_stream_task<T: Send + 'static>(
         &self,
         kind: TaskKind,
         out: mpsc::Sender<Result<T, ApiError>>,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (stop, quarantine) = (self.tasks.token().clone(), self.quarantine.clone());
+        let (stop, quarantine) = (self.tasks.cancellation_token().clone(), self.quarantine.clone());
         self.tasks.spawn_infallible(kind, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = out.closed() => {}
                 () = work => {}
-                _ = quarantine.entered() => if let Err(why) = quarantine.check() {
-                    out.send(Err(ReadError::Unavailable(why).into())).await.ok();
+                _ = quarantine.wait_until_quarantined() => if let Err(reason) = quarantine.check_can_serve() {
+                    out.send(Err(ReadError::Unavailable(reason).into())).await.ok();
                 }
             }
         });
     }
 
-    /// Describes the local state without confirming it. The incarnation is a number that each restore or forced recovery raises.
+    /// Returns the position of the local state in the Raft log, marked as stale because no quorum has confirmed it. The position
+    /// consists of the applied index and the *incarnation*, a number that each restore or forced recovery of the cluster raises.
     ///
-    /// `declare-dead` sends the incarnation and the index back, to say which state the operator saw. The incarnation is read first, so
-    /// that a recovery between the two reads cannot make that state look newer.
+    /// A client can send this position back in a later request, to say on which state an operator based a decision. The command
+    /// `stratavore hosts declare-dead` does so. The position must therefore never look newer than that state. Reading the
+    /// incarnation before the index ensures this even if a recovery happens between the two reads.
     fn stale_read_info(&self) -> v1::ReadInfo {
         let incarnation = self.raft.read(State::incarnation);
-        v1::ReadInfo { applied_index: *self.raft.applied().borrow(), stale: true, incarnation }
+        v1::ReadInfo {
+            applied_index: *self.raft.subscribe_to_applied_index().borrow(),
+            stale: true,
+            incarnation,
+        }
     }
 }

@@ -1,5 +1,8 @@
-//! `NotifyService`: adds, lists, removes and tests notification channels. A channel is one person's destination for notifications, such
-//! as a Telegram chat or an e-mail address. Its messages may have buttons with which that person answers an agent's questions.
+//! `NotifyService`: adds, lists, removes and tests notification channels. A channel is one person's destination for
+//! notifications, such as a Telegram chat or an e-mail address. A channel's messages can have buttons with which that person
+//! answers a coding agent's questions.
+//!
+//! `Authorized<P>` is a caller that has the permission `P`. `Operate` requires at least the developer role.
 
 use stratavore_model::channel::{self, ChannelRecord, Failure, Priority};
 use stratavore_model::command::{AddChannel, RemoveChannel};
@@ -16,10 +19,10 @@ use crate::notify::settings::{self, Settings};
 use crate::notify::{self, ticket};
 
 /// The longest text of a test message.
-const TEST_BYTES_MAX: usize = 2000;
+const TEST_MESSAGE_BYTES_MAX: usize = 2000;
 
-fn user_name<P>(who: &Authorized<P>) -> Result<&UserName, ApiError> {
-    match who.actor() {
+fn user_name<P>(caller: &Authorized<P>) -> Result<&UserName, ApiError> {
+    match caller.actor() {
         Actor::User(name) => Ok(name),
         other => Err(ApiError::Denied(format!("{other} is not a person, so it has no channels"))),
     }
@@ -32,11 +35,11 @@ impl Api {
         let reason_and_time = |failure: &Option<Failure>| {
             failure
                 .as_ref()
-                .map(|failure| (failure.why.clone(), id::millis(failure.since)))
+                .map(|failure| (failure.why.clone(), id::millis_to_proto(failure.since)))
                 .unwrap_or_default()
         };
         let (failure, failing_since_unix_ms) = reason_and_time(&progress.failure);
-        // The first failure is about sending messages; this one is about fetching the answers to them.
+        // `failure` is about sending messages, and `answers_failure` is about fetching the person's answers to them.
         let (answers_failure, answers_failing_since_unix_ms) = reason_and_time(&progress.answers_failure);
         // A channel is suspended while its owner has no role, and quiet during the quiet hours that its owner has set.
         let status =
@@ -44,7 +47,7 @@ impl Api {
                 "suspended"
             } else if !(failure.is_empty() && answers_failure.is_empty()) {
                 "failing"
-            } else if notify::is_quiet(preferences, self.time(state)) {
+            } else if notify::is_in_quiet_hours(preferences, self.current_time(state)) {
                 "quiet"
             } else {
                 "ok"
@@ -53,25 +56,28 @@ impl Api {
             name: row.name.clone(),
             owner: row.owner.to_string(),
             service: row.destination.service.as_str().into(),
-            // The form of the destination that may be displayed.
+            // `shown` is the destination in a form that is safe to display.
             destination: row.destination.shown.clone(),
             events: preferences.events.clone(),
             projects: preferences.projects.iter().map(ToString::to_string).collect(),
-            // Whether it also notifies of runners that other people have started.
+            // Whether the channel also gets notifications about commands that other people have started.
             everybody: preferences.everybody,
+            // How much the text of a message is allowed to reveal.
             text: preferences.text.as_str().into(),
             min_priority: preferences.min_priority.as_str().into(),
             quiet_hours: preferences
                 .quiet
                 .map(|hours| format!("{}-{}", hh_mm(hours.from), hh_mm(hours.until)))
                 .unwrap_or_default(),
+            // Messages of at least this priority are sent even during quiet hours.
             wake_priority: preferences.wake_priority.as_str().into(),
             time_zone: preferences.time_zone.clone(),
+            // How long a question can stay unanswered before a reminder is sent.
             remind_after_ms: preferences.remind_after_ms,
             // How long the buttons in a message work.
             buttons_ms: preferences.buttons_ms,
             delivered: progress.delivered,
-            delivered_at_unix_ms: id::millis_or_zero(progress.delivered_at),
+            delivered_at_unix_ms: id::optional_millis_to_proto(progress.delivered_at),
             failure,
             failing_since_unix_ms,
             answers_failure,
@@ -82,29 +88,34 @@ impl Api {
 
     pub(crate) async fn add_channel(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::AddChannelRequest,
     ) -> Result<v1::AddChannelResponse, ApiError> {
         for project in request.projects.iter().filter_map(|name| name.parse().ok()).take(settings::LIST_MAX) {
-            self.raft.read(|state| who.roles(state).require(UserRole::Viewer, Some(&project)))?;
+            self.raft.read(|state| caller.roles(state).require(UserRole::Viewer, Some(&project)))?;
         }
-        let owner = user_name(&who)?;
+        let owner = user_name(&caller)?;
+        // `notes` are hints for the user about settings that were limited or will have no effect.
         let Settings { name, destination, preferences, notes } =
-            Settings::of(&request, self.notifier.web_url.is_some())?;
-        // The buttons in a channel's messages answer questions as its owner. A stolen device or token could otherwise add a channel, and
-        // keep that ability after it is revoked. `spki` identifies the caller's credential, and `bearer` is set for those two kinds.
-        if self.raft.read(|state| state.key(&who.spki()).is_some_and(|key| key.bearer.is_some())) {
+            Settings::from_request(&request, self.notifier.web_url.is_some())?;
+        // An API token or a device (an admitted browser) must not add a channel. The channel's buttons answer questions as its
+        // owner, so a thief could keep answering even after the stolen credential was revoked. `state.key` returns the record
+        // of the caller's credential, in which `bearer` is set for a token or a device.
+        if self
+            .raft
+            .read(|state| state.key(&caller.credential_hash()).is_some_and(|key| key.bearer.is_some()))
+        {
             let next = "use `stratavore notify add` on a machine where you are logged in";
             return Err(
                 Rejected::new(Code::NotAllowed, "a token or a device cannot add a channel", next).into()
             );
         }
         // The channel's id is derived from the request id, so a retry gets the same one.
-        let id_hash = canonical::hash(&(owner, id::request_id(&request.request_id)?));
+        let id_hash = canonical::hash(&(owner, id::parse_request_id(&request.request_id)?));
         // This key signs the buttons and links in the channel's messages.
         let signing_key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
         let command = Command::AddChannel(Box::new(AddChannel {
-            id: data_encoding::HEXLOWER.encode(&id_hash[..ticket::CHANNEL_BYTES]),
+            id: data_encoding::HEXLOWER.encode(&id_hash[..ticket::CHANNEL_ID_BYTES]),
             name: name.clone(),
             destination,
             preferences,
@@ -115,20 +126,21 @@ impl Api {
             let channel = state.channel_named(owner, &name).map(|row| self.channel_to_proto(state, row));
             Some(v1::AddChannelResponse { channel, notes })
         };
-        self.mutate(&who, &request.request_id, Ok(command), respond).await
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), respond).await
     }
 
     /// Needs no role, so that a person who has lost their roles can still see their own channels and remove them.
     pub(crate) async fn list_channels(
         &self,
-        who: Authorized<AnyUser>,
+        caller: Authorized<AnyUser>,
         request: v1::ListChannelsRequest,
     ) -> Result<v1::ListChannelsResponse, ApiError> {
+        // Wait until this node's state is up to date. `None` selects the default read options.
         self.prepare_read(None).await?;
-        let owner = user_name(&who)?;
+        let owner = user_name(&caller)?;
         self.raft.read(|state| {
             if request.all {
-                who.roles(state).require(UserRole::Admin, None)?;
+                caller.roles(state).require(UserRole::Admin, None)?;
             }
             let mut rows: Vec<_> =
                 state.channels().filter(|row| request.all || row.owner == *owner).collect();
@@ -141,33 +153,36 @@ impl Api {
 
     pub(crate) async fn remove_channel(
         &self,
-        who: Authorized<AnyUser>,
+        caller: Authorized<AnyUser>,
         request: v1::RemoveChannelRequest,
     ) -> Result<v1::RemoveChannelResponse, ApiError> {
         let owner = match id::parse_optional("owner", &request.owner)? {
             Some(owner) => owner,
-            None => user_name(&who)?.clone(),
+            None => user_name(&caller)?.clone(),
         };
         let command = Command::RemoveChannel(RemoveChannel { owner, name: request.name });
-        self.mutate(&who, &request.request_id, Ok(command), |_, _| Some(v1::RemoveChannelResponse {})).await
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
+            Some(v1::RemoveChannelResponse {})
+        })
+        .await
     }
 
     /// Sends a test message to one of the caller's channels. A failure to deliver it is part of the response, not an error.
     pub(crate) async fn test_channel(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: v1::TestChannelRequest,
     ) -> Result<v1::TestChannelResponse, ApiError> {
-        if request.message.len() > TEST_BYTES_MAX {
-            let message = format!("the message has more than {TEST_BYTES_MAX} bytes");
+        if request.message.len() > TEST_MESSAGE_BYTES_MAX {
+            let message = format!("the message has more than {TEST_MESSAGE_BYTES_MAX} bytes");
             return Err(Rejected::bad_argument("message", message, "shorten it").into());
         }
-        let priority = settings::priority("priority", &request.priority, Priority::Default)?;
+        let priority = settings::parse_priority("priority", &request.priority, Priority::Default)?;
         self.prepare_read(None).await?;
-        let owner = user_name(&who)?;
-        let row = self.raft.read(|state| channel::known(state, owner, &request.name).cloned())?;
-        let message = Message::test(&row, &request.message, priority, id::now());
+        let owner = user_name(&caller)?;
+        let row = self.raft.read(|state| channel::require_by_name(state, owner, &request.name).cloned())?;
+        let message = Message::for_channel_test(&row, &request.message, priority, id::now());
         let failure = self.notifier.send(&row.destination, &message).await.err();
-        Ok(v1::TestChannelResponse { failure: failure.map(|failed| failed.why).unwrap_or_default() })
+        Ok(v1::TestChannelResponse { failure: failure.map(|failed| failed.reason).unwrap_or_default() })
     }
 }

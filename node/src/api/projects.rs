@@ -1,7 +1,14 @@
 //! `ProjectService`: creates, lists, changes and removes projects, and sets their quotas.
 //!
-//! `Authorized<P>` is a caller who has the permission `P`. `Operate` needs the developer role, `Manage` the operator role, and `Own` the
-//! admin role. `mutate` commits a command, and builds the response from the command's reply and the state.
+//! `Authorized<P>` is a caller who has the permission `P`. Each permission needs a role:
+//!
+//! - `Read` needs the viewer role.
+//! - `Operate`, the permission to start and stop runners, needs only the developer role.
+//! - `Manage` needs the operator role.
+//! - `Own` needs the admin role.
+//!
+//! `Api::propose_and_respond` commits a command through Raft, and then builds the response from the command's reply and the
+//! cluster state. `Api::prepare_read` waits until this node's state is current, unless the request accepts stale data.
 
 use stratavore_model::command::{RemoveProject, UpdateProject};
 use stratavore_model::{Command, ProjectName, Reply, State};
@@ -25,48 +32,51 @@ fn project_from_reply(state: &State, reply: &Reply) -> Option<Project> {
 impl Api {
     pub(crate) async fn create_project(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         mut request: CreateProjectRequest,
     ) -> Result<CreateProjectResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
         request.time_zone = time_zone::canonical_name(&request.time_zone)?;
         if request.max_memory_bytes > 0 || !request.time_zone.is_empty() {
-            // Nodes of the first release would ignore these fields, so they are refused until the upgrade is finalized.
+            // Nodes that still run release 0.1.0 would ignore these fields. The fields are therefore refused until all nodes are
+            // upgraded and an admin has run `stratavore cluster finalize`, which raises the cluster version.
+            // The string below begins the error message, which ends with "needs cluster version N".
             self.check_finalized("each of --memory-limit and --time-zone").await?;
         }
         let respond = |state: &State, reply: &Reply| {
             project_from_reply(state, reply).map(|project| CreateProjectResponse { project: Some(project) })
         };
-        self.mutate(&who, &request_id, command::create_project(request), respond).await
+        self.propose_and_respond(&caller, &request_id, command::create_project(request), respond).await
     }
 
     pub(crate) async fn list_projects(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: ListProjectsRequest,
     ) -> Result<ListProjectsResponse, ApiError> {
-        let info = self.prepare_read(request.read).await?;
-        let only_name: Option<ProjectName> = id::parse_optional("name", &request.name)?;
+        let read_info = self.prepare_read(request.read).await?;
+        let name_filter: Option<ProjectName> = id::parse_optional("name", &request.name)?;
         let projects = self.raft.read(|state| {
             let to_proto = |record| project::to_proto(record, state);
-            match &only_name {
-                Some(name) => who
-                    .require(state, Some(name))
+            match &name_filter {
+                Some(name) => caller
+                    .require_permission(state, Some(name))
                     .map(|()| state.project(name).map(to_proto).into_iter().collect()),
                 None => Ok(state
                     .projects()
-                    .filter(|project| who.may(state, Some(&project.name)))
+                    .filter(|project| caller.is_allowed(state, Some(&project.name)))
                     .map(to_proto)
                     .collect()),
             }
         })?;
+        // The quotas that apply to the cluster as a whole.
         let global_quotas = self.raft.read(project::global_quotas);
-        Ok(ListProjectsResponse { projects, info: Some(info), global_quotas })
+        Ok(ListProjectsResponse { projects, info: Some(read_info), global_quotas })
     }
 
     pub(crate) async fn update_project(
         &self,
-        who: Authorized<Manage>,
+        caller: Authorized<Manage>,
         request: UpdateProjectRequest,
     ) -> Result<UpdateProjectResponse, ApiError> {
         let UpdateProjectRequest {
@@ -80,6 +90,8 @@ impl Api {
             time_zone,
             isolation,
         } = request;
+        // `command` is the project's default command line, and `agent` its coding agent. Both are changed only if `sets_command`
+        // is true.
         let update = UpdateProject {
             project: id::parse("project", &project)?,
             path,
@@ -88,32 +100,35 @@ impl Api {
             agent,
             weight,
             time_zone: time_zone.as_deref().map(time_zone::canonical_name).transpose()?,
-            isolation: crate::convert::isolation::of("isolation", isolation)?,
+            isolation: crate::convert::isolation::from_proto("isolation", isolation)?,
         };
         let respond = |state: &State, reply: &Reply| {
             Some(UpdateProjectResponse { project: project_from_reply(state, reply) })
         };
-        self.mutate(&who, &request_id, Ok(Command::UpdateProject(update)), respond).await
+        self.propose_and_respond(&caller, &request_id, Ok(Command::UpdateProject(update)), respond).await
     }
 
     pub(crate) async fn remove_project(
         &self,
-        who: Authorized<Own>,
+        caller: Authorized<Own>,
         request: RemoveProjectRequest,
     ) -> Result<RemoveProjectResponse, ApiError> {
         let command =
             Command::RemoveProject(RemoveProject { project: id::parse("project", &request.project)? });
-        self.mutate(&who, &request.request_id, Ok(command), |_, _| Some(RemoveProjectResponse {})).await
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
+            Some(RemoveProjectResponse {})
+        })
+        .await
     }
 
     pub(crate) async fn set_quota(
         &self,
-        who: Authorized<Manage>,
+        caller: Authorized<Manage>,
         request: SetQuotaRequest,
     ) -> Result<SetQuotaResponse, ApiError> {
         let respond = |state: &State, reply: &Reply| {
             Some(SetQuotaResponse { project: project_from_reply(state, reply) })
         };
-        self.mutate(&who, &request.request_id, command::set_quota(&request), respond).await
+        self.propose_and_respond(&caller, &request.request_id, command::set_quota(&request), respond).await
     }
 }

@@ -1,116 +1,135 @@
-//! The steps of a launch that concern quotas. Before the launch, the node reads the project's file `.stratavore.yaml`, which may lower
-//! the limits. After the launch, the node explains to the user how quotas affect the new runners.
+//! The steps of a launch that concern quotas. A *launch* is a request to start *runners*, the commands that the cluster runs on
+//! its hosts. The launch's *spec* describes what to run. Before the launch, the node reads the project's file `.stratavore.yaml`,
+//! which can lower the project's quotas. After the launch, the node explains to the user how quotas affect the new runners.
 
 use stratavore_model::quota::{self, Resource, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
 use stratavore_model::{ProjectName, RunnerId, RunnerRecord, RunnerState, State, VERSION_6};
 use stratavore_proto::v1;
-use stratavore_settings::project::NAME;
+use stratavore_settings::project::NAME as PROJECT_FILE_NAME;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::convert;
-use crate::project_file::{HostReplies, is_on_hosts};
+use crate::project_file::{FetchedProjectFile, uses_project_dir_on_hosts};
 
 impl Api {
-    /// Fetches the project's file from the hosts and adds it to the spec, unless the launch brings its own files. If no host replies, the
-    /// last known content is used. Returns warnings for the user.
+    /// Fetches the project's file from the project's directory on the hosts, and adds it to the spec in `request`. If no host
+    /// replies, the last known content is used. Returns warnings for the user.
     pub(super) async fn read_project_file(
         &self,
-        who: &Authorized<Operate>,
+        caller: &Authorized<Operate>,
         request: &mut v1::LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
-        let wanted = request.spec.get_or_insert_default();
-        if wanted.token_limit > 0 {
+        let requested_spec = request.spec.get_or_insert_default();
+        if requested_spec.token_limit > 0 {
+            // An operator *finalizes* an upgrade once all nodes run the new release, which raises the cluster version to 6.
+            // `--token-limit` needs that version, so it is refused until then.
             self.check_finalized("--token-limit").await?;
         }
-        // The launch itself reports problems with the project or role.
+        // If the project is invalid or the caller lacks permission, do nothing here. A later step of the launch reports the
+        // error.
         let Ok(project) = request.project.parse::<ProjectName>() else { return Ok(Vec::new()) };
-        let may_launch = |state: &State| state.project(&project).is_some() && who.may(state, Some(&project));
-        if !self.raft.read(may_launch) {
-            // The project may have been created through another node a moment ago.
-            self.confirm_read().await.ok();
+        let is_launch_allowed =
+            |state: &State| state.project(&project).is_some() && caller.is_allowed(state, Some(&project));
+        if !self.raft.read(is_launch_allowed) {
+            // The project might have been created through another node a moment ago, so let this node's state catch up.
+            self.confirm_state_is_current().await.ok();
         }
-        // Until the upgrade is finalized, nodes of the first release may be members, and they would drop the spec's `file` (rule P22
-        // in docs/protocol.md).
-        if !self.raft.read(|state| may_launch(state) && state.is_at(VERSION_6)) {
-            wanted.file = None;
+        // The file is also left out until the upgrade is finalized. Some nodes might still run an older release, which would drop
+        // the spec's `file` (rule P22 in docs/protocol.md).
+        if !self.raft.read(|state| is_launch_allowed(state) && state.is_version_at_least(VERSION_6)) {
+            requested_spec.file = None;
             return Ok(Vec::new());
         }
-        let spec = convert::runner::spec_of(wanted.clone())?;
+        let spec = convert::runner::spec_from_proto(requested_spec.clone())?;
         // A launch in an empty directory, or with uploaded or copied files, does not use the project's directory on the hosts.
-        if !self.raft.read(|state| is_on_hosts(state, &spec)) {
+        if !self.raft.read(|state| uses_project_dir_on_hosts(state, &spec)) {
             return Ok(Vec::new());
         }
-        let HostReplies { file, warnings } = match self.project_files.read(who.actor(), &project, &spec).await
-        {
-            // A launch with `--god` is exempt from quotas, so a refusal here becomes a warning.
-            Err(refused) if !spec.god.is_empty() => {
-                HostReplies { file: None, warnings: vec![refused.message] }
-            }
-            read => read?,
-        };
+        let FetchedProjectFile { file, warnings } =
+            match self.project_files.read(caller.actor(), &project, &spec).await {
+                // A host has reported that the file cannot be used, which normally fails the launch. A launch with `--god=REASON`
+                // is exempt from quotas, so it only gets a warning. `spec.god` holds that reason.
+                Err(refused) if !spec.god.is_empty() => {
+                    FetchedProjectFile { file: None, warnings: vec![refused.message] }
+                }
+                result => result?,
+            };
+        // The project's record keeps the last known content of the file. That copy does not apply to a launch in another
+        // directory.
         let last_known = |state: &State| {
             let project = state.project(&project)?;
             project.file.clone().filter(|_| spec.workdir.is_empty() || spec.workdir == project.path)
         };
+        // If no host has supplied the file, use the last known content, or else the file that the client sent with the request.
         let file = file.or_else(|| self.raft.read(last_known).or(spec.file).map(|file| *file));
-        wanted.file = file.as_ref().map(convert::project::file_to_proto);
+        requested_spec.file = file.as_ref().map(convert::project::file_to_proto);
         Ok(warnings.into_iter().map(|warning| format!("warning: {warning}")).collect())
     }
 }
 
-/// Returns notes on how quotas affect the runners of one launch. There are none for a launch with `--god`, which is exempt from quotas.
-pub(super) fn notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
+/// Returns notes for the user on how quotas affect the runners of one launch. There are none for a launch with `--god`, which is
+/// exempt from quotas.
+pub(super) fn launch_notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
     let runners = || runners.iter().filter_map(|id| state.runner(*id));
     let Some(first) = runners().next().filter(|runner| runner.spec.god.is_empty()) else { return Vec::new() };
     let (project, spec) = (&first.project, &first.spec);
-    // A runner whose launch names no memory or CPU amount gets a share of the corresponding quota.
-    let share = quota::share(state, project, spec);
+    // If the launch does not request an amount of memory or CPU, each runner is limited to a share of the corresponding quota.
+    // The share is 0 where this does not apply.
+    let share = quota::share_for(state, project, spec);
     let shares = [
         (Resource::Memory, share.memory_bytes, "--memory"),
         (Resource::Cpu, share.cpu_milli.into(), "--cpu"),
     ];
-    let limited = shares.into_iter().filter(|(_, amount, _)| *amount > 0).map(|(resource, amount, flag)| {
-        let (name, amount) = (resource.name(), resource.show(amount.into()));
-        format!("a runner without {flag} is limited to {amount}, its share of the quota {name}")
+    let share_notes =
+        shares.into_iter().filter(|(_, amount, _)| *amount > 0).map(|(resource, amount, flag)| {
+            let (name, amount) = (resource.name(), resource.format_amount(amount.into()));
+            format!("a runner without {flag} is limited to {amount}, its share of the quota {name}")
+        });
+    // If a resource quota blocks a runner, say which one. Only `admitted` runners matter here: those that are within the
+    // project's separate limit on the number of runners.
+    let is_waiting = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
+    let first_blocked = runners().filter(is_waiting).position(|runner| runner.reason == QUOTA_REACHED);
+    // To find that quota, work out what the usage would be if the blocked runner and the waiting ones before it started. Runners
+    // that were launched `together` start all at once, so in that case all of them are counted.
+    let additional_runners =
+        |first_blocked: usize| if spec.together { runners().count() } else { first_blocked + 1 };
+    let excess = first_blocked.and_then(|first_blocked| {
+        Usage::from_state(state).exceeded_quota(project, spec, additional_runners(first_blocked))
     });
-    // The pending runners before the first one that a quota blocks are not placed yet, so the usage does not include them. Add them when
-    // computing the excess.
-    let is_pending = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
-    let first_blocked = runners().filter(is_pending).position(|runner| runner.reason == QUOTA_REACHED);
-    // Runners that were launched `together` start all at once or not at all.
-    let count = |first_blocked: usize| if spec.together { runners().count() } else { first_blocked + 1 };
-    let excess =
-        first_blocked.and_then(|first_blocked| Usage::of(state).excess(project, spec, count(first_blocked)));
     ineffective_limit_warnings(state, first)
         .into_iter()
-        .chain(limited)
+        .chain(share_notes)
         .chain(excess.map(|excess| excess.to_string()))
         .collect()
 }
 
-/// Returns a warning for each limit in the project's file that is above the project's quota or the global one.
+/// Returns a warning for each limit in the project's file that has no effect, because the project's quota or the global quota is
+/// lower.
 fn ineffective_limit_warnings(state: &State, runner: &RunnerRecord) -> Vec<String> {
     let (Some(file), Some(project)) = (&runner.spec.file, state.project(&runner.project)) else {
         return Vec::new();
     };
     let warning = |name: &str, limit: String| {
-        format!("warning: {NAME} cannot raise {name}, which stays at {limit}; `stratavore quotas set` can")
+        format!(
+            "warning: {PROJECT_FILE_NAME} cannot raise {name}, which stays at {limit}; run `stratavore quotas set` to raise it"
+        )
     };
-    // The lowest of the limits that are below the one in the file. A limit of 0 is not set.
-    let lowest = |limits: [u64; 2], in_file: u64| {
+    // Returns the lowest of `limits`, if it is below the limit in the file. A value of 0 means "no limit".
+    let stricter_limit = |limits: [u64; 2], in_file: u64| {
         limits.into_iter().filter(|limit| (1..in_file).contains(limit)).min()
     };
-    let resources = Resource::ALL.into_iter().filter_map(|resource| {
-        let quotas = [project.quotas().of(resource), state.global_quotas().of(resource)];
-        let limit = lowest(quotas, file.quotas.of(resource))?;
-        Some(warning(resource.name(), resource.show(limit.into())))
+    let resource_warnings = Resource::ALL.into_iter().filter_map(|resource| {
+        let quotas = [project.quotas().limit_for(resource), state.global_quotas().limit_for(resource)];
+        let limit = stricter_limit(quotas, file.quotas.limit_for(resource))?;
+        Some(warning(resource.name(), resource.format_amount(limit.into())))
     });
+    // The daily budgets for model tokens.
     let budgets = [format!("project:{}", project.name), stratavore_model::spending::GLOBAL.into()]
-        .map(|scope| quota::tokens_per_day(state, &scope).map_or(0, |budget| budget.amount));
-    let tokens =
-        lowest(budgets, file.tokens_per_day).map(|limit| warning(quota::TOKENS_PER_DAY, limit.to_string()));
-    resources.chain(tokens).collect()
+        .map(|scope| quota::daily_token_budget(state, &scope).map_or(0, |budget| budget.amount));
+    let token_warning = stricter_limit(budgets, file.tokens_per_day)
+        .map(|limit| warning(quota::TOKENS_PER_DAY, limit.to_string()));
+    resource_warnings.chain(token_warning).collect()
 }

@@ -1,8 +1,14 @@
-//! `RunnerService`: launches, lists, watches, explains, stops and restarts runners.
+//! The handlers of `RunnerService`, which launches, lists, watches, explains, stops and restarts runners. A *runner* is a command
+//! that the cluster runs on a host. A runner can have a *session*: a conversation of a coding agent, such as Claude Code.
 //!
-//! `who` is the caller, whose type parameter names the permission that the call needs. `mutate` proposes a command to the cluster, and
-//! then builds the response from the reply with one of the `*_response` functions. `check_finalized` refuses a feature until the cluster's
-//! upgrade to a version that has it is finalized.
+//! The type parameter of `Authorized` names the permission that a call needs. The handlers use these methods of [`Api`]:
+//!
+//! - `propose_and_respond` proposes a command to Raft, and converts the reply with one of the `*_response` functions below.
+//! - `prepare_read` waits until this node's state is current, unless the request accepts a stale result.
+//! - `confirm_state_is_current` waits in the same way, for calls that never accept a stale result.
+//! - `check_finalized` refuses a new feature until an operator has declared the cluster's upgrade complete.
+//!
+//! `Authorized::redact` clears a runner's sensitive fields, such as its environment, if the caller may only view its project.
 
 use stratavore_model::command::DeclareRunnerDead;
 use stratavore_model::query::RunnerFilter;
@@ -20,19 +26,19 @@ use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream, watch};
 use crate::convert::{command, event, explain, id, runner};
 
-/// The most runners in one page. A page has fewer if their commands are long.
+/// The maximum number of runners in one page of a listing. A page has fewer runners if their command lines are long.
 const PAGE_MAX: usize = 500;
 
 /// How many of a runner's newest events `GetRunner` returns.
 const EVENTS_SHOWN: usize = 20;
 
 fn runners_to_proto(state: &State, ids: &[RunnerId]) -> Vec<Runner> {
-    runner::many(ids.iter().filter_map(|id| state.runner(*id)), state)
+    runner::list_to_proto(ids.iter().filter_map(|id| state.runner(*id)), state)
 }
 
 pub(super) fn launch_response(state: &State, reply: &Reply) -> Option<LaunchRunnersResponse> {
     let Reply::Launched { runners, queued } = reply else { return None };
-    let notes = super::quotas::notes(state, runners);
+    let notes = super::quotas::launch_notes(state, runners);
     Some(LaunchRunnersResponse {
         runners: runners_to_proto(state, runners),
         queued_reason: queued.clone(),
@@ -57,6 +63,7 @@ fn restart_response(state: &State, reply: &Reply) -> Option<RestartRunnerRespons
 }
 
 fn adopt_response(state: &State, reply: &Reply) -> Option<AdoptRunnerResponse> {
+    // Adoption restarts nothing. It reuses this reply, which holds only the runner's id.
     let Reply::Restarted(id) = reply else { return None };
     Some(AdoptRunnerResponse { runner: runners_to_proto(state, &[*id]).pop() })
 }
@@ -64,41 +71,46 @@ fn adopt_response(state: &State, reply: &Reply) -> Option<AdoptRunnerResponse> {
 impl Api {
     pub(crate) async fn launch_runners(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         mut request: LaunchRunnersRequest,
     ) -> Result<LaunchRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        let warnings = self.prepare_launch(&who, &mut request).await?;
-        let mut answer = self.mutate(&who, &request_id, command::launch(request), launch_response).await?;
-        answer.notes.splice(..0, warnings);
-        Ok(answer)
+        let warnings = self.prepare_launch(&caller, &mut request).await?;
+        let mut response =
+            self.propose_and_respond(&caller, &request_id, command::launch(request), launch_response).await?;
+        response.notes.splice(..0, warnings);
+        Ok(response)
     }
 
-    /// Completes and checks a launch with information that the state machine does not have, such as this node's configuration and files
-    /// on hosts. Returns warnings for the user.
+    /// Fills in and checks a launch request, using information that the Raft state machine does not have, such as this node's
+    /// configuration and files on hosts. Returns warnings for the user.
     pub(super) async fn prepare_launch(
         &self,
-        who: &Authorized<Operate>,
+        caller: &Authorized<Operate>,
         request: &mut LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
-        // The hold is how long a runner may go on without contact to the cluster. Sessions have a default of their own.
+        // The *hold* is how long a runner is allowed to keep running while its host has no contact with the cluster. A hold of 0
+        // asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the cluster's
+        // limits.
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
             let lease =
                 self.raft.read(|state| state.cluster().map(|cluster| cluster.lease)).unwrap_or_default();
             spec.hold_ms =
                 self.sessions.config.hold_ms().unwrap_or_default().max(lease.ttl_ms).min(lease.hold_max_ms);
         }
-        // A new session that is copied from stored data needs permission to read that data. A resumed session ignores the origin in the
-        // request.
+        // A new session can have an *origin*: stored data that it is copied from, such as another session. The caller needs
+        // permission to read that data. A request with a session id resumes that session, and its origin is ignored.
         let new_session = request
             .spec
             .as_ref()
             .and_then(|spec| spec.session.as_ref())
             .filter(|session| session.id.is_empty());
         if let Some(origin) = new_session.and_then(|session| session.origin.as_ref()) {
-            let reads = true;
-            self.require_scope(who, &origin.scope, reads).await?;
+            let is_read = true;
+            // `origin.scope` is the name under which the data is stored.
+            self.require_scope(caller, &origin.scope, is_read).await?;
         }
+        // The argument of `check_finalized` completes the error message "... needs cluster version N".
         if request.spec.as_ref().is_some_and(|spec| spec.constraints.is_some()) {
             self.check_finalized("a launch with resources, groups, conditions or tolerations").await?;
         }
@@ -107,23 +119,27 @@ impl Api {
                 || spec.priority != 0
                 || spec.together
                 || spec.max_runtime_ms > 0
+                // `god` holds the reason for exempting the launch from quotas and budgets.
                 || !spec.god.is_empty()
         }) {
-            self.check_finalized("each of --stdin, --priority, --together, --max-runtime and --god").await?;
+            self.check_finalized("a launch with --stdin, --priority, --together, --max-runtime or --god")
+                .await?;
         }
         self.check_isolation(request).await?;
-        Box::pin(self.read_project_file(who, request)).await
+        // Fetch the project's `.stratavore.yaml` from a host, and add it to the request.
+        Box::pin(self.read_project_file(caller, request)).await
     }
 
-    /// Refuses a launch that explicitly asks for less isolation than its project requires. The state machine would silently raise the
-    /// isolation, which is right only when the caller did not choose.
+    /// Refuses a launch that explicitly asks for less isolation than its project requires. `Isolation::User` runs the runner as a
+    /// separate Unix user. Without this check, the state machine would silently override the caller's choice with the
+    /// project's isolation.
     async fn check_isolation(&self, request: &LaunchRunnersRequest) -> Result<(), ApiError> {
         let requested = request.spec.as_ref().map_or(0, |spec| spec.isolation);
         let required = || {
             let name = request.project.parse().ok()?;
             self.raft.read(|state| state.project(&name).map(|project| project.isolation))
         };
-        match crate::convert::isolation::of("spec.isolation", requested)? {
+        match crate::convert::isolation::from_proto("spec.isolation", requested)? {
             Some(Isolation::User) => self.check_finalized("--isolation user").await,
             Some(requested) if required() > Some(requested) => {
                 let message = format!("project {} requires --isolation user", request.project);
@@ -135,118 +151,123 @@ impl Api {
 
     pub(crate) async fn list_runners(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: ListRunnersRequest,
     ) -> Result<ListRunnersResponse, ApiError> {
-        let info = self.prepare_read(request.read).await?;
-        let page = Page::of(&request)?;
-        let (runners, next_page_token) = self.raft.read(|state| page.read(state, &who))?;
-        Ok(ListRunnersResponse { runners, next_page_token, info: Some(info) })
+        let read_info = self.prepare_read(request.read).await?;
+        let page = PageQuery::from_request(&request)?;
+        let (runners, next_page_token) = self.raft.read(|state| page.read(state, &caller))?;
+        Ok(ListRunnersResponse { runners, next_page_token, info: Some(read_info) })
     }
 
     pub(crate) async fn watch_runners(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: WatchRunnersRequest,
     ) -> Result<ResponseStream<WatchRunnersResponse>, ApiError> {
-        let filter = runner::filter_of(request.filter)?;
-        self.confirm_read().await?;
-        Ok(watch::start(self, who, &filter, request.ended_after_unix_ms)?)
+        let filter = runner::filter_from_proto(request.filter)?;
+        self.confirm_state_is_current().await?;
+        Ok(watch::start(self, caller, &filter, request.ended_after_unix_ms)?)
     }
 
     pub(crate) async fn get_runner(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: GetRunnerRequest,
     ) -> Result<GetRunnerResponse, ApiError> {
-        let info = self.prepare_read(request.read).await?;
+        let read_info = self.prepare_read(request.read).await?;
         let found = self.raft.read(|state| {
-            who.runner(state, &request.runner).map(|record| (record.id, runner::to_proto(record, state)))
+            caller
+                .resolve_runner(state, &request.runner)
+                .map(|record| (record.id, runner::to_proto(record, state)))
         });
         let (id, mut runner) = found?;
-        self.raft.read(|state| who.redact(state, [&mut runner]));
+        self.raft.read(|state| caller.redact(state, [&mut runner]));
         let newest_first = self.raft.runner_events(id, EVENTS_SHOWN)?;
         let mut events: Vec<_> = newest_first.iter().rev().map(event::to_proto).collect();
-        self.raft.read(|state| event::name_runners(&mut events, state));
-        Ok(GetRunnerResponse { runner: Some(runner), info: Some(info), events })
+        self.raft.read(|state| event::fill_in_runner_names(&mut events, state));
+        Ok(GetRunnerResponse { runner: Some(runner), info: Some(read_info), events })
     }
 
     pub(crate) async fn explain_runner(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: ExplainRunnerRequest,
     ) -> Result<ExplainRunnerResponse, ApiError> {
-        self.confirm_read().await?;
+        self.confirm_state_is_current().await?;
         let mut explained = self.raft.read(|state| {
-            who.runner(state, &request.runner)
-                .map(|record| explain::to_proto(record, state, self.clock.now()))
+            caller
+                .resolve_runner(state, &request.runner)
+                .map(|record| explain::build_response(record, state, self.clock.now()))
         })?;
-        self.raft.read(|state| who.redact(state, &mut explained.runner));
+        self.raft.read(|state| caller.redact(state, &mut explained.runner));
         Ok(explained)
     }
 
     pub(crate) async fn kill_runners(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         mut request: KillRunnersRequest,
     ) -> Result<KillRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.mutate(&who, &request_id, command::kill(request), kill_response).await
+        self.propose_and_respond(&caller, &request_id, command::kill(request), kill_response).await
     }
 
     pub(crate) async fn restart_runner(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         mut request: RestartRunnerRequest,
     ) -> Result<RestartRunnerResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.mutate(&who, &request_id, Ok(command::restart(request)), restart_response).await
+        self.propose_and_respond(&caller, &request_id, Ok(command::restart(request)), restart_response).await
     }
 
-    /// Moves an orphan into a project. An orphan is a runner that a cluster does not know after a restore.
+    /// Moves an orphan into a project. An *orphan* is a runner that is still running on a host, but that the cluster no longer
+    /// knows because the cluster was restored from a backup.
     pub(crate) async fn adopt_runner(
         &self,
-        who: Authorized<Maintain>,
+        caller: Authorized<Maintain>,
         mut request: AdoptRunnerRequest,
     ) -> Result<AdoptRunnerResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.mutate(&who, &request_id, command::adopt(request), adopt_response).await
+        self.propose_and_respond(&caller, &request_id, command::adopt(request), adopt_response).await
     }
 
     pub(crate) async fn declare_runner_dead(
         &self,
-        who: Authorized<Manage>,
+        caller: Authorized<Manage>,
         DeclareRunnerDeadRequest { request_id, runner, seen }: DeclareRunnerDeadRequest,
     ) -> Result<DeclareRunnerDeadResponse, ApiError> {
-        // `seen` is the log position of the state that the operator saw. The command fails if the runner was placed after it.
-        let seen = seen.map(id::epoch_of);
+        // `seen` is the Raft log position of the state that the operator looked at. The command fails if the runner was assigned
+        // to a host after that position. `Epoch` is the type for any log position, not only for one that starts a runner.
+        let seen = seen.map(id::epoch_from_proto);
         let command = Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen });
-        self.mutate(&who, &request_id, Ok(command), declare_dead_response).await
+        self.propose_and_respond(&caller, &request_id, Ok(command), declare_dead_response).await
     }
 }
 
-/// One page of a listing, in the order of ids.
-struct Page {
+/// Selects one page of a listing of runners. The listing is ordered by runner id.
+struct PageQuery {
     filter: RunnerFilter,
     after: Option<RunnerId>,
     size: usize,
 }
 
-impl Page {
-    fn of(request: &ListRunnersRequest) -> Result<Self, Rejected> {
+impl PageQuery {
+    fn from_request(request: &ListRunnersRequest) -> Result<Self, Rejected> {
         let requested = usize::try_from(request.page_size).unwrap_or(PAGE_MAX);
         Ok(Self {
-            filter: runner::filter_of(request.filter.clone())?,
+            filter: runner::filter_from_proto(request.filter.clone())?,
             after: id::parse_optional("page_token", &request.page_token)?,
             size: if requested == 0 { PAGE_MAX } else { requested.min(PAGE_MAX) },
         })
     }
 
-    /// Returns the runners of the page, and the token for the next page.
-    fn read(&self, state: &State, who: &Authorized<Read>) -> Result<(Vec<Runner>, String), Rejected> {
-        let filter = self.filter.resolve(state)?.restricted_to(state, who.roles(state))?;
-        let (mut runners, last) = runner::page(&filter, state, self.after, self.size);
-        who.redact(state, &mut runners);
+    /// Returns the runners on the page, and the page token with which to request the next page.
+    fn read(&self, state: &State, caller: &Authorized<Read>) -> Result<(Vec<Runner>, String), Rejected> {
+        let filter = self.filter.resolve(state)?.restricted_to(state, caller.roles(state))?;
+        let (mut runners, last) = runner::page_to_proto(&filter, state, self.after, self.size);
+        caller.redact(state, &mut runners);
         Ok((runners, last.map(|id| id.to_string()).unwrap_or_default()))
     }
 }

@@ -1,5 +1,5 @@
-//! `SecretService`: sets, removes and lists secrets, which runners receive as environment variables. A secret belongs to a person or to a
-//! project. The API never returns a secret's value.
+//! `SecretService`: sets, removes and lists secrets. A secret belongs to a person or to a project, and the commands that the
+//! cluster runs for that owner receive it as an environment variable. The API never returns a secret's value.
 
 use stratavore_model::command::SetSecret;
 use stratavore_model::{Command, ProjectName, SecretBytes, secret};
@@ -15,7 +15,7 @@ use crate::convert::id;
 impl Api {
     pub(crate) async fn set_secret(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: SetSecretRequest,
     ) -> Result<SetSecretResponse, ApiError> {
         // A request without a value removes the secret.
@@ -24,32 +24,39 @@ impl Api {
             name: request.name,
             value: request.value.map(|value| SecretBytes::new(value.into_bytes())),
         });
-        self.mutate(&who, &request.request_id, self.if_finalized(command), |_, _| Some(SetSecretResponse {}))
+        // Refuse if the cluster has not been upgraded to a version that supports secrets. That is the version that also supports
+        // coding-agent sessions, so their check is reused.
+        let command = self.require_session_support(command);
+        self.propose_and_respond(&caller, &request.request_id, command, |_, _| Some(SetSecretResponse {}))
             .await
     }
 
-    /// Lists the secrets of the requested project. Without one, lists the caller's own and those of every project that the caller may use.
+    /// Lists the secrets of the requested project. If the request names no project, lists the caller's personal secrets and
+    /// the secrets of every project in which the caller has the `Operate` permission.
     pub(crate) async fn list_secrets(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: ListSecretsRequest,
     ) -> Result<ListSecretsResponse, ApiError> {
-        // Wait until this node's state is up to date.
+        // Wait until this node's copy of the replicated state is up to date.
         self.prepare_read(None).await?;
-        let requested: Option<ProjectName> = id::parse_optional("project", &request.project)?;
-        if requested.is_some() {
-            self.raft.read(|state| who.require(state, requested.as_ref()))?;
+        let requested_project: Option<ProjectName> = id::parse_optional("project", &request.project)?;
+        if requested_project.is_some() {
+            self.raft.read(|state| caller.require_permission(state, requested_project.as_ref()))?;
         }
         let secrets = self.raft.read(|state| {
             let projects = state.projects().map(|project| Some(&project.name));
             // `None` stands for the caller's personal secrets.
-            let holders = std::iter::once(None).chain(projects.filter(|project| who.may(state, *project)));
-            let wanted = holders.filter(|project| requested.is_none() || *project == requested.as_ref());
-            let secrets = wanted.flat_map(|project| {
-                state.secrets_of(secret::holder(who.actor(), project)).map(move |secret| Secret {
+            let visible_owners =
+                std::iter::once(None).chain(projects.filter(|project| caller.is_allowed(state, *project)));
+            let listed_owners = visible_owners
+                .filter(|project| requested_project.is_none() || *project == requested_project.as_ref());
+            let secrets = listed_owners.flat_map(|project| {
+                // `holder_key` identifies the owner: the project if there is one, and otherwise the caller.
+                state.secrets_of(secret::holder_key(caller.actor(), project)).map(move |secret| Secret {
                     name: secret.name.clone(),
                     project: project.map(ToString::to_string).unwrap_or_default(),
-                    set_at_unix_ms: id::millis(secret.set_at),
+                    set_at_unix_ms: id::millis_to_proto(secret.set_at),
                 })
             });
             secrets.collect()

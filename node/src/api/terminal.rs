@@ -1,6 +1,12 @@
-//! `TerminalService`, which gives access to a runner's terminal and output. Also the `Tunnel` call, which acts on a session's host: it
-//! runs a command, forwards a port or stores the session's files. Each call finds the right host, opens a stream to it, and relays the
-//! messages unchanged. A slow client delays only its own stream. An epoch identifies one start of a runner.
+//! Implements `TerminalService`, which gives access to the terminal and output of a *runner*, a command that the cluster runs
+//! on a host. A runner can be started several times; an *epoch* identifies one such start.
+//!
+//! This file also implements the `Tunnel` call for *sessions*. A session is a conversation with a coding agent, and can outlive
+//! its runner and move to another host. A tunnel runs a command, forwards a port or saves the session's files on the session's
+//! host.
+//!
+//! Each call finds the right host, opens a stream to it, and relays the messages unchanged. A slow client delays only its own
+//! stream.
 
 use std::time::Duration;
 
@@ -18,7 +24,7 @@ use tokio_stream::{Stream, StreamExt};
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::api::terminal_audit::TerminalAudit;
-use crate::api::{Api, ResponseStream, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::{explain, id, runner, session};
 use crate::link::relay::{self, RelayError};
 use crate::peer::terminal::HostRoute;
@@ -26,24 +32,24 @@ use crate::server::tasks::TaskKind;
 
 /// How long a stream waits for its first message, which a client normally sends at once.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a tunnel waits for a host to set up a session that was just placed on it.
+/// How long a tunnel waits for a host to set up a session that was just assigned to it.
 const SESSION_START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a call waits for a runner that is about to start. Placement and start normally take milliseconds.
+/// How long a call waits for a runner that is about to start. Choosing a host and starting normally take milliseconds.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often a stream checks whether its host has reconnected.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most bytes of input in one call.
+/// The maximum number of bytes of input in one call.
 const INPUT_BYTES_MAX: usize = 64 * 1024;
 
-/// A runner's start, and the route to its host.
+/// One start of a runner, and the route to the host of that start.
 struct Target {
     runner: String,
     epoch: v1::Epoch,
     host: HostId,
-    /// The number of the host's connection at the time of the lookup. Each reconnect raises it (rule P14 in docs/protocol.md).
+    /// The sequence number of the host's connection to the cluster. Each reconnect raises it (rule P14 in docs/protocol.md).
     connection: u64,
     route: HostRoute,
 }
@@ -51,31 +57,35 @@ struct Target {
 impl Api {
     pub(crate) async fn attach(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         mut requests: impl Stream<Item = AttachRequest> + Send + Unpin + 'static,
     ) -> Result<ResponseStream<AttachResponse>, ApiError> {
-        let open = first_open(&mut requests).await?;
-        let has_session = self.raft.read(|state| check_session_not_moved(state, &open))?;
-        let target = self.target(&who, &open.runner, open.epoch, Stage::Started).await?;
-        let audit = TerminalAudit::new(self, who.actor(), target.runner.parse().ok());
+        let open = read_open_message(&mut requests).await?;
+        let has_session = self.raft.read(|state| has_session_or_reject_moved(state, &open))?;
+        let target = self.find_target(&caller, &open.runner, open.epoch, Stage::Started).await?;
+        // A session can move to another host, so its stream should not wait for an unreachable one.
+        let ends_when_unreachable = has_session;
+        let audit = TerminalAudit::new(self, caller.actor(), target.runner.parse().ok());
+        // Only one attached client controls the keyboard. With `steal`, this client takes control from another.
         let audit_action = if open.steal { "steal" } else { "attach" };
-        let viewer = who.actor().to_string();
+        let viewer = caller.actor().to_string();
         let header =
             v1::AttachStream { runner: target.runner, epoch: Some(target.epoch), open: Some(open), viewer };
-        let opened =
-            target.route.open(target.host, who.actor(), stream_header::Request::Attach(header)).await?;
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        // The audit log gets a record each time that this client gains control of the keyboard.
-        let on_reply =
-            move |reply| attach_reply(reply).inspect(|response| audit.watch(response, audit_action));
-        let work = relay::relay_both_ways(requests, opened, out.clone(), on_reply);
-        self.serve_stream(target.host, target.connection, has_session, out, work);
+        let host_stream =
+            target.route.open(target.host, caller.actor(), stream_header::Request::Attach(header)).await?;
+        let (to_client, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+        // The audit log gets a record each time that this client becomes the *driver*, the one that controls the keyboard.
+        let on_reply = move |reply| {
+            attach_reply(reply).inspect(|response| audit.record_if_new_driver(response, audit_action))
+        };
+        let relay_task = relay::relay_both_ways(requests, host_stream, to_client.clone(), on_reply);
+        self.spawn_relay(target.host, target.connection, ends_when_unreachable, to_client, relay_task);
         Ok(ReceiverStream::new(stream))
     }
 
     pub(crate) async fn tunnel(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         mut requests: impl Stream<Item = v1::TunnelRequest> + Send + Unpin + 'static,
     ) -> Result<ResponseStream<AttachResponse>, ApiError> {
         use v1::tunnel_request::Message;
@@ -85,79 +95,89 @@ impl Api {
                 Rejected::bad_argument("open", "the first message of a tunnel must be `open`", "").into()
             );
         };
-        self.confirm_read().await?;
-        let id = session::id_of(&open.session_id)?;
-        self.raft.read(|state| who.require(state, state.session(id).map(|row| &row.project)))?;
-        // A new runner counts as running shortly before its host has set up the session. The session's resume point is set once that
-        // is done, and names the host.
+        self.confirm_state_is_current().await?;
+        let id = session::parse_session_id(&open.session_id)?;
+        self.raft
+            .read(|state| caller.require_permission(state, state.session(id).map(|row| &row.project)))?;
+        // A session's new runner is assigned to a host shortly before that host has set up the session. Wait for the setup:
+        // only then does the session have a `resume_point`, the record that names the host to open the tunnel to.
         let is_starting = |state: &State| {
             let runner =
                 state.session(id).filter(|row| row.resume_point.is_none()).and_then(|row| row.runner);
             runner.and_then(|id| state.runner(id)).is_some_and(|runner| runner.state.is_placed())
         };
-        let mut applied = self.raft.applied();
-        let started = async { while self.raft.read(is_starting) && applied.changed().await.is_ok() {} };
-        tokio::time::timeout(SESSION_START_TIMEOUT, started).await.ok();
+        let mut applied = self.raft.subscribe_to_applied_index();
+        let wait_for_setup =
+            async { while self.raft.read(is_starting) && applied.changed().await.is_ok() {} };
+        tokio::time::timeout(SESSION_START_TIMEOUT, wait_for_setup).await.ok();
         let runs_command = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
-        let found = self.raft.read(|state| {
+        let tunnel_details = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
-            let env = runs_command.then(|| runner::environment(state, who.actor(), &row.project, &row.spec));
+            let env =
+                runs_command.then(|| runner::environment(state, caller.actor(), &row.project, &row.spec));
             let secret_names =
-                stratavore_model::secret::variables(state, who.actor(), &row.project).into_keys();
+                stratavore_model::secret::variables_for_runner(state, caller.actor(), &row.project)
+                    .into_keys();
             Some((row.resume_point?.host, row.runner, env.unwrap_or_default(), secret_names.collect()))
         });
-        let (host, runner, env, secrets) = found.ok_or_else(|| {
-            Rejected::new(Code::RunnerEnded, "the session is on no host", format!("stratavore resume {id}"))
+        // `secrets` holds only the names of the secret variables.
+        let (host, runner, env, secrets) = tunnel_details.ok_or_else(|| {
+            Rejected::new(
+                Code::RunnerEnded,
+                "the session is not on any host",
+                format!("run `stratavore resume {id}`"),
+            )
         })?;
-        let (route, connection) = self.route_to(host).ok_or_else(|| self.disconnected(host))?;
-        let person = who.actor().to_string();
+        let (route, connection) = self.route_to(host).ok_or_else(|| self.host_disconnected_error(host))?;
+        let person = caller.actor().to_string();
         let header =
             stream_header::Request::Tunnel(v1::TunnelStream { open: Some(open), env, secrets, person });
-        let opened = route.open(host, who.actor(), header).await?;
+        let host_stream = route.open(host, caller.actor(), header).await?;
         if runs_command {
-            TerminalAudit::new(self, who.actor(), runner).record("exec");
+            TerminalAudit::new(self, caller.actor(), runner).record("exec");
         }
         let input = requests.map_while(|request| match request.message? {
             Message::Input(input) => Some(input),
             Message::Open(_) => None,
         });
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
+        let (to_client, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let ends_when_unreachable = true;
-        self.serve_stream(
+        self.spawn_relay(
             host,
             connection,
             ends_when_unreachable,
-            out.clone(),
-            relay::relay_both_ways(input, opened, out, attach_reply),
+            to_client.clone(),
+            relay::relay_both_ways(input, host_stream, to_client, attach_reply),
         );
         Ok(ReceiverStream::new(stream))
     }
 
     pub(crate) async fn read_logs(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         read: ReadLogsRequest,
     ) -> Result<ResponseStream<ReadLogsResponse>, ApiError> {
-        let required = if read.follow { Stage::Started } else { Stage::Placed };
-        let target = self.target(&who, &read.runner, read.epoch, required).await?;
+        let required = if read.follow { Stage::Started } else { Stage::Assigned };
+        let target = self.find_target(&caller, &read.runner, read.epoch, required).await?;
         let header = v1::LogStream { runner: target.runner, epoch: Some(target.epoch), read: Some(read) };
-        let opened =
-            target.route.open(target.host, who.actor(), stream_header::Request::Logs(header)).await?;
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let work = relay::relay_both_ways(tokio_stream::empty(), opened, out.clone(), logs_reply);
+        let host_stream =
+            target.route.open(target.host, caller.actor(), stream_header::Request::Logs(header)).await?;
+        let (to_client, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+        let relay_task =
+            relay::relay_both_ways(tokio_stream::empty(), host_stream, to_client.clone(), logs_reply);
         let ends_when_unreachable = false;
-        self.serve_stream(target.host, target.connection, ends_when_unreachable, out, work);
+        self.spawn_relay(target.host, target.connection, ends_when_unreachable, to_client, relay_task);
         Ok(ReceiverStream::new(stream))
     }
 
     pub(crate) async fn get_screen(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: GetScreenRequest,
     ) -> Result<GetScreenResponse, ApiError> {
-        let target = self.target(&who, &request.runner, None, Stage::Started).await?;
+        let target = self.find_target(&caller, &request.runner, None, Stage::Started).await?;
         let header = v1::ScreenStream { runner: target.runner, epoch: Some(target.epoch) };
-        match request_once(&target.route, target.host, who.actor(), stream_header::Request::Screen(header))
+        match request_once(&target.route, target.host, caller.actor(), stream_header::Request::Screen(header))
             .await?
         {
             host_stream_reply::Reply::Screen(screen) => Ok(screen),
@@ -167,25 +187,26 @@ impl Api {
 
     pub(crate) async fn send_input(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: SendInputRequest,
     ) -> Result<SendInputResponse, ApiError> {
-        self.send_input_as(who, request, "send").await
+        self.send_input_as(caller, request, "send").await
     }
 
-    /// Sends input to a runner. `how` describes the action in the audit log.
+    /// Sends input to a runner. `audit_action` is the name under which the audit log records this.
     pub(super) async fn send_input_as(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: SendInputRequest,
-        how: &str,
+        audit_action: &str,
     ) -> Result<SendInputResponse, ApiError> {
         check_input_size(&request)?;
-        let target = self.target(&who, &request.runner, None, Stage::Started).await?;
-        // Empty input only queries how many bytes have arrived, so it is not audited.
+        let target = self.find_target(&caller, &request.runner, None, Stage::Started).await?;
+        // A call with empty input only asks how many bytes the runner has already received under this `request_id`. Such a call
+        // is not audited: a `TerminalAudit` without a runner records nothing.
         let audit = TerminalAudit::new(
             self,
-            who.actor(),
+            caller.actor(),
             target.runner.parse().ok().filter(|_| !request.data.is_empty()),
         );
         let header = v1::InputStream {
@@ -193,13 +214,13 @@ impl Api {
             epoch: Some(target.epoch),
             data: request.data,
             steal: request.steal,
-            viewer: who.actor().to_string(),
+            viewer: caller.actor().to_string(),
             request_id: request.request_id,
         };
         let (sender, receiver) =
-            target.route.open(target.host, who.actor(), stream_header::Request::Input(header)).await?;
-        // Record the input before the host replies, since the caller may disconnect without waiting.
-        audit.record(how);
+            target.route.open(target.host, caller.actor(), stream_header::Request::Input(header)).await?;
+        // Record the input before the host replies, since the caller might disconnect without waiting.
+        audit.record(audit_action);
         sender.finish();
         match receiver.single_reply().await? {
             host_stream_reply::Reply::Input(response) => Ok(response),
@@ -208,13 +229,16 @@ impl Api {
     }
 }
 
-/// Refuses to attach to an earlier start of a session if that start's host is down. The client should then follow the session to its new
-/// host instead of waiting for the old output. Returns whether the runner has a session.
-fn check_session_not_moved(state: &State, open: &AttachOpen) -> Result<bool, Rejected> {
+/// Returns whether the runner that `open` names belongs to a session.
+///
+/// Fails if `open` asks for a session's earlier start on a host that is now down. Such a client should attach to the session on
+/// its new host instead of waiting for the old output.
+fn has_session_or_reject_moved(state: &State, open: &AttachOpen) -> Result<bool, Rejected> {
     let runner =
         query::resolve_runner(state, &open.runner).ok().filter(|runner| runner.spec.session.is_some());
-    let start = runner
-        .and_then(|runner| runner.earlier.iter().find(|start| Some(id::epoch(start.epoch)) == open.epoch));
+    let start = runner.and_then(|runner| {
+        runner.earlier.iter().find(|start| Some(id::epoch_to_proto(start.epoch)) == open.epoch)
+    });
     match start.and_then(|start| state.host(start.host)).filter(|host| host.state != HostState::Ready) {
         Some(host) => Err(Rejected::new(
             Code::RunnerEnded,
@@ -246,7 +270,7 @@ async fn request_once(
 }
 
 /// Reads the first message of an attach, which must be `open`.
-async fn first_open(
+async fn read_open_message(
     requests: &mut (impl Stream<Item = AttachRequest> + Unpin),
 ) -> Result<AttachOpen, ApiError> {
     let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, requests.next())
@@ -265,8 +289,8 @@ async fn first_open(
 /// The stage that a runner must have reached before a call proceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The host knows the runner, even if it has delayed the start.
-    Placed,
+    /// The runner is assigned to a host, and the host knows of it. The host might not have started it yet.
+    Assigned,
     /// The runner has started on its host, or has ended.
     Started,
 }
@@ -279,66 +303,71 @@ enum Readiness {
 
 impl Api {
     /// Finds the runner's host and the route to it. Waits if the runner is about to start.
-    async fn target(
+    async fn find_target(
         &self,
-        who: &Authorized<Operate>,
+        caller: &Authorized<Operate>,
         runner: &str,
         epoch: Option<v1::Epoch>,
         required: Stage,
     ) -> Result<Target, ApiError> {
-        self.confirm_read().await?;
-        let epoch = epoch.map(id::epoch_of);
-        let mut applied = self.raft.applied();
-        let waiting = async {
+        self.confirm_state_is_current().await?;
+        let epoch = epoch.map(id::epoch_from_proto);
+        let mut applied = self.raft.subscribe_to_applied_index();
+        let wait_for_stage = async {
             loop {
                 applied.mark_unchanged();
-                match self.raft.read(|state| check_stage(who.runner(state, runner)?, epoch, required))? {
+                match self
+                    .raft
+                    .read(|state| check_stage(caller.resolve_runner(state, runner)?, epoch, required))?
+                {
                     Readiness::Ready { runner, epoch, host } => return Ok((runner, epoch, host)),
                     Readiness::NotYet => {}
                 }
                 if applied.changed().await.is_err() {
-                    return Err(ApiError::Internal("the node stops".to_owned()));
+                    return Err(ApiError::Internal("the node is shutting down".to_owned()));
                 }
             }
         };
-        let found = tokio::time::timeout(START_TIMEOUT, waiting).await;
-        let (runner, epoch, host) = found.map_err(|_| self.not_started(runner))??;
-        let (route, connection) = self.route_to(host).ok_or_else(|| self.disconnected(host))?;
-        Ok(Target { runner, epoch: id::epoch(epoch), host, connection, route })
+        let outcome = tokio::time::timeout(START_TIMEOUT, wait_for_stage).await;
+        let (runner, epoch, host) = outcome.map_err(|_| self.start_timeout_error(runner))??;
+        let (route, connection) = self.route_to(host).ok_or_else(|| self.host_disconnected_error(host))?;
+        Ok(Target { runner, epoch: id::epoch_to_proto(epoch), host, connection, route })
     }
 
     /// The route to a host, and the number of the host's current connection. `None` if the host is not connected.
     fn route_to(&self, host: HostId) -> Option<(HostRoute, u64)> {
+        // `hub` holds the hosts' connections to this node. A host that is connected to another node is reached over `channels`.
         self.raft.read(|state| HostRoute::for_host(state.host(host)?, self.node, &self.hub, &self.channels))
     }
 
-    /// Runs `work` for as long as the host keeps the connection on which the stream was opened. When that changes, the client gets an
-    /// error and can open the stream again. With `ends_when_unreachable`, the stream also ends as soon as the host counts as unreachable.
-    /// That is for sessions, which may then continue on another host.
-    fn serve_stream<T: Send + 'static>(
+    /// Spawns `relay_task`, and lets it run while `connection` is the host's current connection. If the host reconnects, the
+    /// client gets an error and can open the stream again. With `ends_when_unreachable`, the client also gets that error as soon
+    /// as the cluster considers the host unreachable. Streams to sessions set this flag, since a session can move to another
+    /// host.
+    fn spawn_relay<T: Send + 'static>(
         &self,
         host: HostId,
         connection: u64,
         ends_when_unreachable: bool,
-        out: mpsc::Sender<Result<T, ApiError>>,
-        work: impl Future<Output = ()> + Send + 'static,
+        to_client: mpsc::Sender<Result<T, ApiError>>,
+        relay_task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (raft, error_sender) = (self.raft.clone(), out.clone());
+        let (raft, error_sender) = (self.raft.clone(), to_client.clone());
         let is_current = move |state: &State| {
             state.host(host).is_some_and(|row| {
                 row.connection == connection && (!ends_when_unreachable || row.state == HostState::Ready)
             })
         };
-        self.spawn_stream_task(TaskKind::Relay, out, async move {
+        self.spawn_stream_task(TaskKind::Relay, to_client, async move {
             let connection_changed = async {
                 while raft.read(is_current) {
                     tokio::time::sleep(CONNECTION_CHECK_INTERVAL).await;
                 }
             };
             tokio::select! {
-                () = work => {}
+                () = relay_task => {}
                 () = connection_changed => {
-                    let message = "the host does not answer, or has reconnected since".to_owned();
+                    let message = "the host does not answer, or has reconnected since this stream was opened".to_owned();
                     error_sender.send(Err(ApiError::HostUnavailable { message })).await.ok();
                 }
             }
@@ -346,95 +375,101 @@ impl Api {
     }
 
     /// Builds the error for a runner that has not started within [`START_TIMEOUT`].
-    fn not_started(&self, runner: &str) -> ApiError {
+    fn start_timeout_error(&self, runner: &str) -> ApiError {
         self.raft.read(|state| match query::resolve_runner(state, runner) {
             Ok(record) if record.state == RunnerState::Pending => {
-                queued(record, &explain::summary(record, state, id::now())).into()
+                queued_error(record, &explain::summarize(record, state, id::now())).into()
             }
             Ok(_) => ApiError::Deadline(format!("runner {runner} did not start in time")),
             Err(rejected) => rejected.into(),
         })
     }
 
-    fn disconnected(&self, host: HostId) -> ApiError {
+    fn host_disconnected_error(&self, host: HostId) -> ApiError {
         let name = self.raft.read(|state| state.host(host).map(|host| host.name.to_string()));
         let name = name.unwrap_or_else(|| host.to_string());
         ApiError::HostUnavailable { message: format!("host {name} is not connected to any node") }
     }
 }
 
-/// Finds the start of the runner that a call refers to, if it has reached the stage `required`. Without `epoch` that is the latest start.
+/// Selects one of the runner's starts: the one that `epoch` names, or the latest if `epoch` is `None`. Returns `NotYet` if the
+/// caller must wait for that start to reach the stage `required`.
 fn check_stage(record: &RunnerRecord, epoch: Option<Epoch>, required: Stage) -> Result<Readiness, ApiError> {
     let id = record.id.to_string();
-    // `retry.last` is the previous start, and `earlier` lists the starts that have ended.
+    // `epoch` might name a start that has ended. `earlier` lists such starts, and `retry.last` is the most recent of them.
     let last_start = record.retry.as_ref().and_then(|retry| retry.last.as_ref());
     if let Some(start) = record.earlier.iter().chain(last_start).find(|start| Some(start.epoch) == epoch) {
         return Ok(Readiness::Ready { runner: id, epoch: start.epoch, host: start.host });
     }
-    // Wait until the host has confirmed the start. Otherwise the stream could arrive before the start request, and the host would not
-    // know the runner.
+    // Wait until the host has confirmed the start. Otherwise the stream could reach the host before the start request does.
+    // Do not wait if `reason` already explains a delay, or if the runner is `lost` (its host no longer reports it).
     let is_start_unconfirmed =
         record.state == RunnerState::Starting && record.reason.is_empty() && record.lost.is_none();
     if is_start_unconfirmed && (epoch.is_none() || epoch == record.epoch) {
         return Ok(Readiness::NotYet);
     }
+    // `epoch` names the current start, or an old one that the record no longer lists. Both are looked for on the current host.
     if let (Some(epoch), Some(host)) = (epoch, record.host)
         && record.epoch.is_some_and(|current| current >= epoch)
     {
         return Ok(Readiness::Ready { runner: id, epoch, host });
     }
     // While the runner waits to be restarted, read the output of its last start.
-    if let (Stage::Placed, RunnerState::Pending, Some(last)) = (required, record.state, last_start) {
+    if let (Stage::Assigned, RunnerState::Pending, Some(last)) = (required, record.state, last_start) {
         return Ok(Readiness::Ready { runner: id, epoch: last.epoch, host: last.host });
     }
     let has_reached_stage = match record.state {
-        RunnerState::Pending => return pending(record),
-        RunnerState::Starting => required == Stage::Placed,
+        RunnerState::Pending => return check_pending(record),
+        RunnerState::Starting => required == Stage::Assigned,
         _ => true,
     };
     match (has_reached_stage, record.epoch, record.host) {
         (true, Some(epoch), Some(host)) => {
             Ok(Readiness::Ready { runner: record.id.to_string(), epoch, host })
         }
-        (true, ..) => Err(never_started(record).into()),
+        (true, ..) => Err(never_started_error(record).into()),
         (false, ..) => Ok(Readiness::NotYet),
     }
 }
 
-/// Decides whether to wait for a pending runner. One that has a reason to be queued, such as a quota, may wait for hours, so the caller
-/// gets an error. One without a reason was just launched, and will be placed in a moment.
-fn pending(record: &RunnerRecord) -> Result<Readiness, ApiError> {
-    if record.reason.is_empty() { Ok(Readiness::NotYet) } else { Err(queued(record, &record.reason).into()) }
+/// Decides whether to wait for a runner that has no host yet. If the record gives a reason, such as a full quota, the wait could
+/// take hours, so the caller gets an error. Otherwise the runner was just launched, and will get a host in a moment.
+fn check_pending(record: &RunnerRecord) -> Result<Readiness, ApiError> {
+    if record.reason.is_empty() {
+        Ok(Readiness::NotYet)
+    } else {
+        Err(queued_error(record, &record.reason).into())
+    }
 }
 
-fn queued(record: &RunnerRecord, why: &str) -> Rejected {
-    let message = format!("runner {} ({}) is queued: {why}", record.name, record.id);
-    Rejected::new(Code::NoTerminal, message, format!("see `stratavore explain {}`", record.id))
+fn queued_error(record: &RunnerRecord, reason: &str) -> Rejected {
+    let message = format!("runner {} ({}) is queued: {reason}", record.name, record.id);
+    Rejected::new(Code::NoTerminal, message, format!("for details, run `stratavore explain {}`", record.id))
 }
 
-fn never_started(record: &RunnerRecord) -> Rejected {
+fn never_started_error(record: &RunnerRecord) -> Rejected {
     let message = format!("runner {} ({}) ended without ever being started", record.name, record.id);
     Rejected::new(Code::RunnerEnded, message, format!("start it with `stratavore restart {}`", record.id))
 }
 
-/// Extracts the expected kind of reply from a host. Any other kind is an error.
-fn expected<T>(
+/// Converts a host's reply with `extract`, which returns `None` for an unexpected kind of reply. That case is an error.
+fn extract_reply<T>(
     reply: Result<host_stream_reply::Reply, RelayError>,
-    kind: impl FnOnce(host_stream_reply::Reply) -> Option<T>,
+    extract: impl FnOnce(host_stream_reply::Reply) -> Option<T>,
 ) -> Result<T, ApiError> {
-    let expected = reply.and_then(|reply| kind(reply).ok_or(RelayError::UnexpectedReply));
-    Ok(expected?)
+    let extracted = reply.and_then(|reply| extract(reply).ok_or(RelayError::UnexpectedReply));
+    Ok(extracted?)
 }
 
 fn attach_reply(reply: Result<host_stream_reply::Reply, RelayError>) -> Result<AttachResponse, ApiError> {
-    expected(reply, |reply| match reply {
+    extract_reply(reply, |reply| match reply {
         host_stream_reply::Reply::Attach(response) => Some(response),
         _ => None,
     })
 }
 
 fn logs_reply(reply: Result<host_stream_reply::Reply, RelayError>) -> Result<ReadLogsResponse, ApiError> {
-    expected(reply, |reply| match reply {
+    extract_reply(reply, |reply| match reply {
         host_stream_reply::Reply::Logs(response) => Some(response),
         _ => None,
     })
@@ -445,12 +480,17 @@ impl From<RelayError> for ApiError {
         let message = error.to_string();
         let RelayError::Refused { code, .. } = error else { return Self::HostUnavailable { message } };
         let (reason, advice) = match code.as_str() {
-            "not_found" => (Code::RunnerNotFound, "look at `stratavore describe` for its state"),
+            "not_found" => (Code::RunnerNotFound, "run `stratavore describe` to see the runner's state"),
+            // The driver is the client that controls the keyboard.
             "driver_taken" => (Code::DriverTaken, "watch with --observe, or take over with --steal"),
             "ended" => (Code::RunnerEnded, "read its output with `stratavore logs`"),
-            "not_allowed" => (Code::NotAllowed, "log in as a user who has not been removed"),
-            "too_many" => (Code::TooMany, "close some `logs -f`, attaches or forwards to that host"),
-            "session" => (Code::HostRefused, "look at `stratavore sessions show`"),
+            // The node that the host is connected to checks the user again, and refuses one who has been removed.
+            "not_allowed" => (Code::NotAllowed, "log in as a user who has not been removed from the cluster"),
+            "too_many" => (
+                Code::TooMany,
+                "end some of the `logs -f`, `attach` or port-forwarding commands that use that host",
+            ),
+            "session" => (Code::HostRefused, "run `stratavore sessions show` to see the session's state"),
             "no_terminal" => (Code::NoTerminal, "read its output with `stratavore logs`"),
             _ => return Self::HostUnavailable { message },
         };

@@ -1,5 +1,6 @@
-//! Records in the audit log who has sent input to a runner, or has become the driver of its terminal. The *driver* is the one
-//! attached client that may type.
+//! Records in the audit log who has sent input to a runner, or has become the driver of the runner's terminal. A *runner* is
+//! one program that the cluster runs on a host. Several clients can be attached to its terminal, but only one, the *driver*, is
+//! allowed to type.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,22 +16,23 @@ use crate::server::tasks::{TaskKind, Tasks};
 
 /// Records one person's use of one runner's terminal.
 pub(super) struct TerminalAudit {
-    /// Used here only to propose the audit entries to Raft.
-    placer: SpeculativePlacer,
+    /// Proposes the audit entries to Raft. Its main job, placing runners on hosts, is not needed here.
+    proposer: SpeculativePlacer,
     tasks: Tasks,
     actor: Actor,
-    /// `None` if nothing is to be recorded. That includes a cluster whose upgrade from the first release is not finalized, since older
-    /// nodes cannot read the command (rule P22 in docs/protocol.md).
+    /// The runner whose terminal is used, or `None` to record nothing. It is always `None` until an operator has raised the
+    /// cluster's version to `VERSION_6`. Until then, some nodes might be too old to read `UseTerminal`, the Raft command that
+    /// records a use (rule P22 in docs/protocol.md).
     runner: Option<RunnerId>,
-    /// Whether the client was the driver in the latest message that said who drives.
+    /// Whether the client is the driver, according to the messages seen so far.
     is_driver: AtomicBool,
 }
 
 impl TerminalAudit {
     pub(super) fn new(api: &Api, actor: &Actor, runner: Option<RunnerId>) -> Self {
-        let runner = runner.filter(|_| api.raft.read(|state| state.is_at(VERSION_6)));
+        let runner = runner.filter(|_| api.raft.read(|state| state.is_version_at_least(VERSION_6)));
         Self {
-            placer: api.placer.clone(),
+            proposer: api.placer.clone(),
             tasks: api.tasks.clone(),
             actor: actor.clone(),
             runner,
@@ -38,29 +40,36 @@ impl TerminalAudit {
         }
     }
 
-    /// Records one use of the terminal. `how` is the kind of access, such as `send`, `attach` or `steal`. A separate task does the
-    /// work, so that the use is recorded even if the caller disconnects, and typing does not wait for a quorum.
-    pub(super) fn record(&self, how: &str) {
-        let how = how.to_owned();
+    /// Records one use of the terminal. `access_kind` is, for example, `send` (input without attaching), `attach`, or `steal`
+    /// (taking over from the driver). A separate task proposes the entry, so that the use is recorded even if the client
+    /// disconnects, and so that typing does not wait for Raft.
+    pub(super) fn record(&self, access_kind: &str) {
+        let access_kind = access_kind.to_owned();
         let Some(runner) = self.runner else { return };
         let entry = Entry {
             actor: self.actor.clone(),
             request_id: id::random().ok().map(|bytes| uuid::Builder::from_random_bytes(bytes).into_uuid()),
             at: id::now(),
             term: None,
-            command: Command::UseTerminal(UseTerminal { runner, how: how.clone() }),
+            command: Command::UseTerminal(UseTerminal { runner, how: access_kind.clone() }),
         };
-        let (placer, actor, stop) = (self.placer.clone(), self.actor.clone(), self.tasks.token().clone());
+        let (proposer, actor, stop) =
+            (self.proposer.clone(), self.actor.clone(), self.tasks.cancellation_token().clone());
         self.tasks.spawn_infallible(TaskKind::Relay, async move {
-            let proposed = stop.run_until_cancelled(Box::pin(placer.propose(entry, MUTATION_TIMEOUT))).await;
+            let proposed =
+                stop.run_until_cancelled(Box::pin(proposer.propose(entry, MUTATION_TIMEOUT))).await;
             if !matches!(proposed, Some(Ok(outcome)) if outcome.reply.rejected().is_none()) {
-                tracing::warn!(%actor, %runner, how, "this use of a terminal may be missing from the audit log");
+                tracing::warn!(
+                    %actor, %runner, how = access_kind,
+                    "this use of a terminal might be missing from the audit log"
+                );
             }
         });
     }
 
-    /// Inspects a message to the attached client, and records each time that the client becomes the driver.
-    pub(super) fn watch(&self, response: &AttachResponse, how: &'static str) {
+    /// Records a use of the terminal if `response`, a message to the attached client, says that the client has become the
+    /// driver.
+    pub(super) fn record_if_new_driver(&self, response: &AttachResponse, access_kind: &'static str) {
         let is_driver = match &response.message {
             Some(Message::Ready(ready)) => ready.driver,
             Some(Message::Driver(change)) => change.driver,
@@ -68,7 +77,7 @@ impl TerminalAudit {
         };
         let was_driver = self.is_driver.swap(is_driver, Ordering::Relaxed);
         if !was_driver && is_driver {
-            self.record(how);
+            self.record(access_kind);
         }
     }
 }

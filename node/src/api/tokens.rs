@@ -1,5 +1,10 @@
-//! `TokenService`: creates, lists and revokes tokens. A join token admits one new node, host or user; API tokens are passed on to
-//! `bearers.rs`. The client generates a token's secret and sends only its hash, so no node sees the secret before the token is used.
+//! `TokenService`: creates, lists and revokes tokens. A *join token* admits one new node, host or user to the cluster. An *API
+//! token* authenticates REST calls; requests about API tokens are delegated to `bearers.rs`. The client generates a token's
+//! secret and sends only the hash, so no node sees the secret before the token is used.
+//!
+//! A join token contains the fingerprint of the cluster's certificate authority (CA), by which the joining machine recognises the
+//! cluster. A removed node still knows the CA's private key, so the cluster replaces its CA shortly after each removal. The
+//! replacement invalidates all unused join tokens.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +27,7 @@ fn token_from_reply(state: &State, reply: &Reply) -> Option<TokenInfo> {
     state.token(*id).map(|record| token::to_proto(record, state.now()))
 }
 
-/// Builds the response for a new token, with the addresses and the CA's fingerprint that the join command needs.
+/// Builds the response for a new join token. It includes the nodes' addresses and the CA's fingerprint, which are needed to join.
 fn create_response(state: &State, reply: &Reply) -> Option<CreateTokenResponse> {
     let cluster = state.cluster()?;
     let fingerprint = SpkiHash::of_certificate(&cluster.ca_cert_der.as_slice().into()).ok()?;
@@ -35,11 +40,10 @@ fn create_response(state: &State, reply: &Reply) -> Option<CreateTokenResponse> 
     })
 }
 
-/// How long the creation of a token waits for a new CA. The cluster replaces its CA shortly after a node is removed. A token contains the
-/// CA's fingerprint, so the change invalidates earlier tokens.
+/// The longest time that the creation of a token waits for the CA to be replaced.
 const CA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time that the other nodes need to start presenting the new CA on their join ports.
+/// The time that the other nodes need to start presenting the new CA to joining machines.
 const CA_PROPAGATION_MS: u64 = 1000;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -47,24 +51,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Whether the CA is about to be replaced, or was replaced so recently that other nodes may still present the old one.
 fn ca_is_changing(state: &State, now: Millis) -> bool {
     state.cluster().is_some_and(|cluster| {
+        // `until` is the time at which a former CA was replaced.
         let changed_at = cluster.former_cas.last().map_or(Millis(0), |former| former.until);
+        // `ca_lost_at` is the log index of the latest node removal that exposed the current CA's key, or 0 if there is none.
         let removed_node_knows_key = cluster.ca_lost_at != 0;
         removed_node_knows_key || (changed_at <= now && now.since(changed_at) < CA_PROPAGATION_MS)
     })
 }
 
-/// The error for an old client that puts the first CA's fingerprint into every token. After a change of CA, such a token would be
-/// accepted only by the removed node, which would learn the token's secret.
+/// The error for an old client, which puts the fingerprint of the cluster's original CA into every token. After the CA has been
+/// replaced, a machine that joins with such a token would trust only the removed node, and would reveal the token's secret to it.
 fn client_too_old() -> Rejected {
-    let message = "this program would put the cluster's first CA into the token, but that CA was replaced when a node was \
-                   removed";
+    let message = "this client would put the cluster's original CA into the token, but that CA was replaced when a node \
+                   was removed";
     Rejected::new(Code::VersionTooOld, message, "install the version that the nodes run")
 }
 
 impl Api {
-    /// Waits until a change of CA is complete, so that the new token is not invalidated by it.
+    /// Waits until a pending replacement of the CA is complete, so that the replacement does not invalidate the new token.
     async fn await_stable_ca(&self) {
         let deadline = Instant::now() + CA_TIMEOUT;
+        // `leader_time_or` reads the clock with which this node timestamps Raft entries when it leads. If that clock is not set
+        // up, it returns its argument, the system time.
         let is_changing = |state: &State| ca_is_changing(state, self.raft.leader_time_or(id::now()));
         while self.raft.read(is_changing) && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -75,28 +83,31 @@ impl Api {
 impl Api {
     pub(crate) async fn create_token(
         &self,
-        who: Authorized<Administer>,
+        caller: Authorized<Administer>,
         mut request: CreateTokenRequest,
     ) -> Result<CreateTokenResponse, ApiError> {
+        // `role` is the kind of token: node, host, user or API. `roles` holds the access rights that the token gives.
         if request.role() == Role::Api {
-            return self.create_api_token(who, request).await;
+            return self.create_api_token(caller, request).await;
         }
         let request_id = std::mem::take(&mut request.request_id);
         self.await_stable_ca().await;
         if request.roles.is_some() {
-            // Nodes of the first release know no roles, so the upgrade from it must be complete.
+            // Nodes that run the first release of Stratavore do not support `roles`. So the cluster must be *finalized*: an admin
+            // has confirmed that all nodes are upgraded. The argument names the feature in the error message.
             self.check_finalized("a role").await?;
         } else if request.role() == Role::User
             && self.raft.read(|state| state.cluster().is_none_or(|cluster| cluster.began_with_roles))
         {
-            // In an older cluster, a token without roles gives the role admin, as it did in the first release.
-            request.roles = Some(user::roles_to_proto(&Roles::everywhere(UserRole::Developer)));
+            // The request names no `roles`, so default to the rights of a developer. A cluster that was created before `roles`
+            // existed skips this branch. There `roles` stays unset, which gives the rights of an admin.
+            request.roles = Some(user::roles_to_proto(&Roles::cluster_wide(UserRole::Developer)));
         }
-        // `pins_answer` means that the client will put the fingerprint from the response into the token.
+        // `pins_answer` means that the client will put the CA's fingerprint from the response into the token. Old clients do not.
         if !request.pins_answer && self.raft.read(has_changed_ca) {
             return Err(client_too_old().into());
         }
-        self.mutate(&who, &request_id, command::create_token(request), create_response).await
+        self.propose_and_respond(&caller, &request_id, command::create_token(request), create_response).await
     }
 
     pub(crate) async fn list_tokens(
@@ -104,13 +115,13 @@ impl Api {
         _: Authorized<Administer>,
         _: ListTokensRequest,
     ) -> Result<ListTokensResponse, ApiError> {
-        self.confirm_read().await?;
+        self.confirm_state_is_current().await?;
         let tokens = self.raft.read(|state| {
-            let now = self.time(state);
+            let now = self.current_time(state);
             state
                 .tokens()
                 .map(|record| token::to_proto(record, now))
-                .chain(bearers::tokens(state, now))
+                .chain(bearers::list_api_tokens(state, now))
                 .collect()
         });
         Ok(ListTokensResponse { tokens })
@@ -118,15 +129,16 @@ impl Api {
 
     pub(crate) async fn revoke_token(
         &self,
-        who: Authorized<Administer>,
+        caller: Authorized<Administer>,
         request: RevokeTokenRequest,
     ) -> Result<RevokeTokenResponse, ApiError> {
-        if let Some(token) = Box::pin(self.revoke_api_token(&who, &request)).await? {
+        // `revoke_api_token` returns `None` if the request does not name an API token.
+        if let Some(token) = Box::pin(self.revoke_api_token(&caller, &request)).await? {
             return Ok(RevokeTokenResponse { token: Some(token) });
         }
         let respond = |state: &State, reply: &Reply| {
             token_from_reply(state, reply).map(|token| RevokeTokenResponse { token: Some(token) })
         };
-        self.mutate(&who, &request.request_id, command::revoke_token(&request), respond).await
+        self.propose_and_respond(&caller, &request.request_id, command::revoke_token(&request), respond).await
     }
 }

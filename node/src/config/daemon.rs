@@ -1,5 +1,5 @@
-//! The `daemon` section of the configuration: the node's ports, and the intervals of its periodic exchanges
-//! with agents.
+//! The `daemon` section of the configuration: the node's ports, and the intervals of its periodic exchanges with host agents. A
+//! host agent is the daemon on each host that runs commands (*runners*) for the cluster.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::config::Problem;
 
 /// The default port for gRPC. A default applies when neither `stratavored init` nor the configuration names a port.
 pub const GRPC_PORT: u16 = 50051;
-/// The default port for QUIC.
+/// The default port for QUIC, over which host agents connect.
 pub const QUIC_PORT: u16 = 50052;
 /// The default port for Raft.
 pub const RAFT_PORT: u16 = 50053;
@@ -19,7 +19,8 @@ pub const METRICS_PORT: u16 = 9091;
 /// An interval above a day is assumed to be a typo.
 const INTERVAL_SECONDS_MAX: u64 = 86_400;
 
-/// Section `daemon`. Ports that are not set are those that `init` recorded.
+/// Section `daemon`. For a port that is not set here, the node uses the port that `stratavored init` recorded, or else the
+/// default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Daemon {
@@ -28,15 +29,16 @@ pub struct Daemon {
     pub raft_port: Option<u16>,
     pub join_port: Option<u16>,
     pub metrics_port: Option<u16>,
-    /// Address to bind instead of the advertised one, for example `0.0.0.0`.
+    /// The address to bind, for example `0.0.0.0`. Without it, the node binds the address that it advertises to others.
     pub listen: Option<String>,
-    /// How often agents report the load of their machine. These reports do not decide whether a host counts
-    /// as alive.
+    /// How often host agents report the load of their machine. Despite the name, these reports do not decide whether a host
+    /// counts as alive.
     pub heartbeat_interval_seconds: u64,
-    /// How often agents and nodes send each other their full lists of runners.
+    /// How often a host agent and its node send each other their full lists of that host's runners.
     pub reconcile_interval_seconds: u64,
-    /// Hosts show that they are alive by renewing a lease. If all renewals together would exceed this rate, hosts without runners renew
-    /// less often. With 0 those hosts always renew as seldom as the lease allows. Only the leader's value is used.
+    /// A rate of lease renewals. Each host shows that it is alive by periodically renewing a lease, which expires otherwise. If
+    /// the renewals of all hosts together would exceed this rate, hosts without runners renew less often. If the value is 0,
+    /// they always renew as seldom as they can without losing the lease. Only the value on the Raft leader is used.
     pub idle_renewals_per_second: u32,
 }
 
@@ -58,8 +60,8 @@ impl Default for Daemon {
 
 impl Daemon {
     pub(crate) fn validate(&self) -> Vec<Problem> {
-        let mut problems = self.ports_in_conflict();
-        if let Some(listen) = self.listen.as_ref().filter(|listen| !is_host(listen)) {
+        let mut problems = self.find_port_conflicts();
+        if let Some(listen) = self.listen.as_ref().filter(|listen| !is_address_or_host_name(listen)) {
             let message =
                 format!("{listen:?} is not an address or host name; write it without a port, like 0.0.0.0");
             problems.push(Problem::new("daemon.listen", message));
@@ -79,8 +81,8 @@ impl Daemon {
         problems
     }
 
-    /// Finds TCP ports that are used twice. QUIC is left out because it uses UDP, and port 0 because it takes whatever is free.
-    fn ports_in_conflict(&self) -> Vec<Problem> {
+    /// Finds TCP ports that are used twice. QUIC is left out because it uses UDP, and port 0 because it means any free port.
+    fn find_port_conflicts(&self) -> Vec<Problem> {
         let tcp = [
             ("daemon.grpc_port", self.grpc_port),
             ("daemon.raft_port", self.raft_port),
@@ -90,16 +92,18 @@ impl Daemon {
         let mut problems = Vec::new();
         for (n, (key, port)) in tcp.iter().enumerate() {
             let Some(port) = port.filter(|port| *port != 0) else { continue };
-            if let Some((other, _)) = tcp.iter().take(n).find(|(_, taken)| *taken == Some(port)) {
-                problems.push(Problem::new(key, format!("port {port} is already used by {other}")));
+            if let Some((other_key, _)) =
+                tcp.iter().take(n).find(|(_, earlier_port)| *earlier_port == Some(port))
+            {
+                problems.push(Problem::new(key, format!("port {port} is already used by {other_key}")));
             }
         }
         problems
     }
 }
 
-/// Whether `text` is an IP address or a host name. An IPv6 address may end in a zone, as in `fe80::1%eth0`.
-fn is_host(text: &str) -> bool {
+/// Whether `text` is an IP address or a host name. An IPv6 address can end in a zone, as in `fe80::1%eth0`.
+fn is_address_or_host_name(text: &str) -> bool {
     let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
     let is_dotted_number =
         text.contains('.') && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');

@@ -1,5 +1,5 @@
 //! The `database` section of the configuration: the Postgres server to which the cluster copies its events.
-//! Without one, history queries use the cluster's own event log.
+//! If no server is configured, queries for past events read the event log that the cluster keeps itself.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub struct Database {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Postgresql {
-    /// Name or address of the primary server; a read-only replica will not do.
+    /// Name or address of the primary server; a read-only replica does not work.
     pub host: Option<String>,
     pub port: u16,
     pub database: String,
@@ -37,11 +37,11 @@ pub enum Tls {
     /// Use TLS if the server offers it and the handshake succeeds.
     #[default]
     Prefer,
-    /// Never: for a server on the same machine.
+    /// Never use TLS. This is meant for a server on the same machine.
     Off,
-    /// Always. The issuer of the server's certificate is checked only if `ca_file` is set.
+    /// Always use TLS. The issuer of the server's certificate is checked only if `ca_file` is set.
     Require,
-    /// Always. Both the issuer and the host name of the server's certificate are checked.
+    /// Always use TLS. Both the issuer and the host name of the server's certificate are checked.
     Verify,
 }
 

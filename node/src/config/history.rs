@@ -1,5 +1,5 @@
-//! The `history` section of the configuration: how many events the cluster keeps in its own replicated event
-//! log.
+//! The `history` section of the configuration: how many events the cluster keeps in its replicated event log. The cluster can
+//! also be configured to export the events to Postgres and RabbitMQ.
 
 use serde::{Deserialize, Serialize};
 use stratavore_model::history::EVENT_BYTES_MAX;
@@ -8,30 +8,31 @@ use crate::config::Problem;
 
 /// The event log is trimmed in whole segments of 1024 events, so a lower limit could not be met.
 const KEEP_EVENTS_MIN: u64 = 1024;
-/// With more events, the log's limit in bytes would always be reached first.
+/// A higher limit would have no effect, because the event log is also trimmed by size, to `backlog_bytes_max`, and would reach
+/// that size first.
 const KEEP_EVENTS_MAX: u64 = 100_000_000;
 /// A longer history belongs in Postgres.
 const KEEP_DAYS_MAX: u64 = 366;
 
-/// A few segments of the event log. With less, the events being written would alone reach the limit.
+/// This is room for a few segments. With a lower limit, the segment that is being written could reach the limit by itself.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
-/// Every node keeps the backlog, the events that wait for delivery, on its disk.
+/// The backlog (the events that wait for export) needs an upper limit because every node keeps it on disk.
 const BACKLOG_BYTES_MAX: u64 = 1 << 40;
 
 /// Section `history`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct History {
-    /// The most events that are kept.
+    /// The maximum number of events that are kept.
     pub keep_events: u64,
-    /// The most days for which an event is kept.
+    /// The maximum number of days for which an event is kept.
     pub keep_days: u64,
-    /// Events that Postgres already has are still kept if they are at most this much older than the last
-    /// copied event. They can then be copied again if Postgres loses recent transactions in a failover
-    /// (rule P27 in docs/protocol.md).
+    /// An event that has been copied to Postgres stays in the event log if it is at most this many seconds older than the last
+    /// copied event. It can then be copied again if Postgres loses recent transactions in a failover (rule P27 in
+    /// docs/protocol.md).
     pub recovery_window_seconds: u64,
-    /// The most bytes of events that may wait for delivery to Postgres or, without Postgres, to RabbitMQ.
-    /// Half of this raises an alarm, and at three quarters launches are refused (rule P26).
+    /// The maximum size of the events that wait for export to Postgres or, if Postgres is not configured, to RabbitMQ. At half of
+    /// this size the cluster raises an alarm, and at three quarters it refuses to start new commands on its hosts (rule P26).
     pub backlog_bytes_max: u64,
 }
 
@@ -54,8 +55,8 @@ impl History {
             ("history.recovery_window_seconds", self.recovery_window_seconds, 0, KEEP_DAYS_MAX * 86_400),
             ("history.backlog_bytes_max", self.backlog_bytes_max, BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX),
         ];
-        let wrong = bounds.into_iter().filter(|(_, value, min, max)| !(min..=max).contains(&value));
-        wrong
+        let out_of_bounds = bounds.into_iter().filter(|(_, value, min, max)| !(min..=max).contains(&value));
+        out_of_bounds
             .map(|(key, value, min, max)| {
                 Problem::new(key, format!("{value} is not between {min} and {max}"))
             })

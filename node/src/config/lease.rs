@@ -1,33 +1,35 @@
-//! The `lease` section of the configuration. A host renews its *lease* regularly to count as alive. A
-//! runner's *hold* is how long it may keep running after its host has lost contact (rules P5, P7, P9 in
-//! docs/protocol.md). `stratavored init` copies these values into the replicated state; changing them
-//! afterwards has no effect.
+//! The `lease` section of the configuration. A host renews its *lease* regularly to show that it is alive. A *runner* is a
+//! command that the cluster runs on a host. A runner's *hold* is how long it is allowed to keep running after its host has lost
+//! contact with the cluster (rules P5, P7, P9 in docs/protocol.md). Only runners that were launched with `--on-disconnect stop`
+//! have a hold; other runners keep running.
+//!
+//! `stratavored init` copies these values into the replicated state. Changing them in the configuration afterwards has no effect.
 
 use serde::{Deserialize, Serialize};
 use stratavore_model::LeaseSettings;
 
 use crate::config::Problem;
 
-/// The shortest lease. With a shorter one, a busy machine would be declared unreachable.
+/// The shortest lease. With a shorter lease, a host that is merely busy could renew too late and be declared unreachable.
 const TTL_MS_MIN: u64 = 1_000;
 /// The longest lease. To let runners survive longer outages, raise `hold_ms` instead.
 const TTL_MS_MAX: u64 = 300_000;
-/// The longest hold that any cluster may choose (rule P9).
+/// The upper limit for the setting `hold_max_ms` (rule P9).
 const HOLD_MS_MAX: u64 = 24 * 3600 * 1000;
 
-/// Section `lease`, in milliseconds.
+/// The `lease` section. All values are in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Lease {
     /// How long a host counts as reachable after a renewal.
     pub ttl_ms: u64,
-    /// How often a host's agent renews the lease.
+    /// The interval at which a host renews its lease.
     pub renew_ms: u64,
     /// How long a runner gets between SIGTERM and SIGKILL.
     pub kill_grace_ms: u64,
-    /// The default hold of a runner that was launched with `--on-disconnect stop`.
+    /// The default hold.
     pub hold_ms: u64,
-    /// The longest hold that a launch may ask for.
+    /// The longest hold that a user can ask for when launching a runner.
     pub hold_max_ms: u64,
 }
 
@@ -41,7 +43,7 @@ impl Default for Lease {
 
 impl Lease {
     /// Converts the section to the form in which the replicated state stores it.
-    pub(crate) fn numbers(&self) -> LeaseSettings {
+    pub(crate) fn to_settings(&self) -> LeaseSettings {
         let Self { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms } = *self;
         LeaseSettings { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms }
     }

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::config::Problem;
 use crate::config::secret::Secret;
 
-/// AMQP 0-9-1 carries names of at most this many bytes.
-const SHORT_TEXT_BYTES_MAX: usize = 255;
+/// The longest exchange name that AMQP 0-9-1 allows.
+const EXCHANGE_NAME_BYTES_MAX: usize = 255;
 
 const AMQP_PORT: u16 = 5672;
 const AMQPS_PORT: u16 = 5671;
@@ -18,7 +18,7 @@ pub struct Messaging {
     pub rabbitmq: Rabbitmq,
 }
 
-/// Section `messaging.rabbitmq`. It is in use when `host` is set.
+/// Section `messaging.rabbitmq`. Events are published only if `host` is set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Rabbitmq {
@@ -28,16 +28,17 @@ pub struct Rabbitmq {
     pub vhost: String,
     pub user: String,
     pub password: Secret,
-    /// The name of the durable topic exchange that receives the events. It is declared if it is missing.
+    /// The name of the durable topic exchange that receives the events. The node creates the exchange if it is missing.
     pub exchange: String,
-    /// Whether the connection is TLS.
+    /// Whether the connection uses TLS.
     pub tls: bool,
     /// A file of CA certificates that are trusted in addition to the public ones.
     pub ca_file: Option<String>,
-    /// Whether the broker confirms each message. Without that a message could be lost, so only `true` is accepted.
+    /// Whether the broker confirms each event. Without confirmations an event could be lost, so only `true` is accepted.
     pub publisher_confirms: bool,
-    /// Whether to publish a message `runner.heartbeat.RUNNER` for each runner whenever its host reports its
-    /// load. These messages are neither confirmed nor persistent, so they suit only dashboards.
+    /// Whether to publish heartbeats for runners, the commands that the cluster runs. Whenever a host reports its load, one
+    /// message with the routing key `runner.heartbeat.RUNNER` is published for each runner on that host. Unlike events,
+    /// heartbeats are neither confirmed nor persistent, so they are suitable only for dashboards.
     pub heartbeats: bool,
 }
 
@@ -59,14 +60,14 @@ impl Default for Rabbitmq {
 }
 
 impl Rabbitmq {
-    /// Whether events are published.
+    /// Whether a broker is configured, so that events are published.
     #[must_use]
     pub fn is_configured(&self) -> bool {
         self.host.is_some()
     }
 
-    /// The ports to try, in order. With TLS and the default port, the standard TLS port is tried first. The
-    /// default port follows, because this program's first release used that port for TLS too.
+    /// The ports to try, in order. If TLS is on and `port` has its default value (5672), the standard TLS port (5671) is tried
+    /// first. Port 5672 is tried next for compatibility with Stratavore's first release, which used that port for TLS too.
     pub(crate) fn ports(&self) -> Vec<u16> {
         if self.tls && self.port == AMQP_PORT { vec![AMQPS_PORT, AMQP_PORT] } else { vec![self.port] }
     }
@@ -90,13 +91,15 @@ impl Rabbitmq {
         let exchange = &self.exchange;
         check(
             "messaging.rabbitmq.exchange",
-            !exchange.is_empty() && exchange.len() <= SHORT_TEXT_BYTES_MAX && !exchange.starts_with("amq."),
-            "it must have 1 to 255 bytes and not begin with amq., which is the broker's own",
+            !exchange.is_empty()
+                && exchange.len() <= EXCHANGE_NAME_BYTES_MAX
+                && !exchange.starts_with("amq."),
+            "it must have 1 to 255 bytes and must not begin with `amq.`, a prefix that the broker reserves",
         );
         check(
             "messaging.rabbitmq.publisher_confirms",
             self.publisher_confirms,
-            "without confirms messages could be lost; remove this line",
+            "messages could be lost without confirms; remove this line",
         );
         problems
     }
@@ -107,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tls_goes_to_its_usual_port_unless_another_is_named() {
+    fn tls_tries_the_standard_tls_port_first_unless_another_port_is_configured() {
         let tls = Rabbitmq { tls: true, ..Rabbitmq::default() };
         assert_eq!(Rabbitmq::default().ports(), [5672]);
         assert_eq!(tls.ports(), [5671, 5672]);

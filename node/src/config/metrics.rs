@@ -18,7 +18,7 @@ pub struct Metrics {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Prometheus {
-    /// False: no HTTP port at all.
+    /// If false, the HTTP port is not opened, so the health probes are not served either.
     pub enabled: bool,
     /// The address to bind. The default is loopback, because the port has neither TLS nor authentication.
     pub listen: String,
@@ -39,17 +39,18 @@ impl Metrics {
             let message = format!("{:?} is not an IP address", self.prometheus.listen);
             problems.push(Problem::new("metrics.prometheus.listen", message));
         }
-        if let (Some(port), Some(other)) = (self.prometheus.port, daemon.metrics_port)
-            && port != other
+        if let (Some(port), Some(daemon_port)) = (self.prometheus.port, daemon.metrics_port)
+            && port != daemon_port
         {
-            let message = format!("{port} differs from daemon.metrics_port ({other}); set one of them");
+            let message =
+                format!("{port} differs from daemon.metrics_port ({daemon_port}); set only one of the two");
             problems.push(Problem::new("metrics.prometheus.port", message));
         }
         problems
     }
 }
 
-/// The metrics port, if either of its two keys is set.
-pub(crate) fn port(daemon: &Daemon, metrics: &Metrics) -> Option<u16> {
+/// Returns the port that `daemon.metrics_port` or `metrics.prometheus.port` sets, if either does.
+pub(crate) fn configured_port(daemon: &Daemon, metrics: &Metrics) -> Option<u16> {
     daemon.metrics_port.or(metrics.prometheus.port)
 }

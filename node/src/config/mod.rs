@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use stratavore_settings::agent::AgentConfig;
 use stratavore_settings::log::LogOptions;
-use stratavore_settings::{Loaded, Sources, chain};
+use stratavore_settings::{Loaded, Sources, format_error_chain};
 
 pub use daemon::Daemon;
 pub use database::Database;
@@ -82,36 +82,39 @@ impl Config {
         problems
     }
 
-    /// Loads flags, environment and files, and validates the result.
+    /// Loads the configuration from the command-line flags, the environment and the files, and validates it.
     ///
     /// # Errors
-    /// [`Code::Usage`] with every problem, or with file, line and column of what cannot be read.
+    /// Fails with [`Code::Usage`]. The error lists every invalid value or, if a file cannot be parsed, gives the file, line and
+    /// column.
     pub fn load(sources: Sources) -> Result<Loaded<Self>, Failure> {
-        let loaded: Loaded<Self> =
-            stratavore_settings::load(sources).map_err(|error| invalid(&chain(&error)))?;
+        let loaded: Loaded<Self> = stratavore_settings::load(sources)
+            .map_err(|error| invalid_config_error(&format_error_chain(&error)))?;
         let problems = loaded.value.validate();
         if problems.is_empty() {
             return Ok(loaded);
         }
         let lines: Vec<String> = problems.iter().map(|p| format!("{}: {}", p.key, p.message)).collect();
-        Err(invalid(&lines.join("; ")))
+        Err(invalid_config_error(&lines.join("; ")))
     }
 }
 
-/// Checks the sections that configure the agent, which a node skips when it loads its own configuration. Returns their warnings.
+/// The configuration files can also have sections for the host agent (the daemon on a host), which [`Config::load`] skips. This
+/// function checks those sections, and returns the warnings about them.
 ///
 /// # Errors
-/// As [`Config::load`].
-pub(crate) fn check_agent(sources: Sources) -> Result<BTreeSet<String>, Failure> {
+/// Fails in the same way as [`Config::load`].
+pub(crate) fn check_host_agent_config(sources: Sources) -> Result<BTreeSet<String>, Failure> {
     let loaded = stratavore_settings::load::<AgentConfig>(Sources { flags: Vec::new(), ..sources });
-    loaded.map(|loaded| loaded.warnings).map_err(|error| invalid(&chain(&error)))
+    loaded.map(|loaded| loaded.warnings).map_err(|error| invalid_config_error(&format_error_chain(&error)))
 }
 
-fn invalid(cause: &str) -> Failure {
+fn invalid_config_error(cause: &str) -> Failure {
     Failure::new(Code::Usage, "the configuration is not valid", cause, CHECK_HINT)
 }
 
-const CHECK_HINT: &str = "correct it and check with `stratavored --config-check`; `stratavored config show --source` says where each value comes from";
+const CHECK_HINT: &str = "correct it, then run `stratavored --config-check`; run \
+    `stratavored config show --source` to see where each value comes from";
 
 #[cfg(test)]
 mod tests {
@@ -123,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_shown_nowhere() {
+    fn debug_output_hides_passwords() {
         let mut config = Config::default();
         config.database.postgresql.password = "hunter2".into();
         config.messaging.rabbitmq.password = "hunter2".into();

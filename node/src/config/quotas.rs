@@ -31,14 +31,16 @@ impl Quotas {
 
     /// The parsed amount, where 0 means no limit. `None` if it is not set or is invalid.
     pub(crate) fn amount(&self, quota: Quota) -> Option<u64> {
-        quota.amount(self.key_and_text(quota).1?).ok()
+        quota.parse_amount(self.key_and_text(quota).1?).ok()
     }
 
-    /// Builds the command that sets the quotas. The caller sets the daily tokens separately, as a budget.
-    /// The command's `configured` is a text form of the whole section, by which the leader detects changes.
-    pub(crate) fn command(&self) -> SetResourceQuotas {
-        let pair = |quota: Quota| Some(format!("{}={}", quota.name(), self.amount(quota)?));
-        let pairs = Quota::ALL.into_iter().filter_map(pair);
+    /// Builds the command that sets all quotas except `max_tokens_per_day`, for which the caller sends a separate command.
+    ///
+    /// The field `configured` of the result holds the whole section as text. The leader compares it with the text that it stored
+    /// last, to find out whether the section has changed.
+    pub(crate) fn to_command(&self) -> SetResourceQuotas {
+        let format_pair = |quota: Quota| Some(format!("{}={}", quota.name(), self.amount(quota)?));
+        let pairs = Quota::ALL.into_iter().filter_map(format_pair);
         SetResourceQuotas {
             project: None,
             runners: self.amount(Quota::Runners),
@@ -49,12 +51,15 @@ impl Quotas {
     }
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
-        let unreadable = Quota::ALL.into_iter().filter_map(|quota| {
+        let unparsable = Quota::ALL.into_iter().filter_map(|quota| {
             let (key, Some(text)) = self.key_and_text(quota) else { return None };
-            Some(Problem::new(key, format!("it cannot be {text:?}; {}", quota.amount(text).err()?)))
+            Some(Problem::new(
+                key,
+                format!("{text:?} is not a valid amount; {}", quota.parse_amount(text).err()?),
+            ))
         });
         let out_of_bounds =
-            self.command().check().err().map(|refused| Problem::new("quotas", refused.message));
-        unreadable.chain(out_of_bounds).collect()
+            self.to_command().check().err().map(|rejection| Problem::new("quotas", rejection.message));
+        unparsable.chain(out_of_bounds).collect()
     }
 }

@@ -8,9 +8,9 @@ use stratavore_raft::{HEARTBEAT_MS, KEPT_LOG_ENTRIES, RaftTimings};
 
 use crate::config::Problem;
 
-/// With fewer entries, a follower that was away for a moment under load is sent a whole snapshot.
+/// If fewer entries were kept, a follower that is briefly unreachable in a busy cluster would need a whole snapshot.
 const KEPT_LOG_ENTRIES_MIN: u64 = 1_000;
-/// With more entries, the log's limit of 1 GiB would always be reached first.
+/// A larger number would have no effect, because the kept entries are also limited to 1 GiB.
 const KEPT_LOG_ENTRIES_MAX: u64 = 10_000_000;
 
 /// With a shorter interval, a busy leader would look dead.
@@ -24,7 +24,8 @@ const HEARTBEAT_MS_MAX: u64 = 1_000;
 pub struct Raft {
     /// The interval of the leader's heartbeats. Five to ten missed ones trigger an election.
     pub heartbeat_ms: u64,
-    /// How many log entries are kept for lagging followers although a snapshot already includes them. At most 1 GiB is kept.
+    /// How many log entries are kept after a snapshot has included them, so that lagging followers can catch up from the log. At
+    /// most 1 GiB is kept.
     pub kept_log_entries: u64,
 }
 

@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A string whose `Debug` output is masked. It serializes in the clear, so `config show` masks it separately,
-/// by the name of the setting.
+/// A string whose `Debug` output is masked. Serialization does not mask it. The `config show` command therefore does its own
+/// masking, and recognises secrets by the names of their settings.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);

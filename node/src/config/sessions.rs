@@ -1,5 +1,6 @@
-//! The `sessions` section of the configuration: the nodes' store of session data, its optional archive in
-//! object storage, and time limits of sessions.
+//! The `sessions` section of the configuration. A session is a conversation with a coding agent, together with its files. The
+//! section sets time limits for sessions, the size of the *store* in which the nodes keep session data, and the store's optional
+//! archive in object storage.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::config::Problem;
 use crate::config::secret::Secret;
 
 /// The smallest allowed value of `bytes_max`.
-const BYTES_MIN: u64 = 1 << 20;
+const SMALLEST_SIZE_LIMIT: u64 = 1 << 20;
 
 /// Section `sessions`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,8 +25,8 @@ pub struct Sessions {
     pub bytes_max: u64,
     /// The archive's URL: `s3://bucket/prefix`, `gs://`, `az://` or `file://`. Empty means no archive.
     pub archive: String,
-    /// This and the following keys are for S3. If one is empty, the provider's usual environment variable
-    /// applies.
+    /// This setting and the three below apply to S3. For any of them that is empty, the usual AWS environment
+    /// variable is used.
     pub archive_endpoint: String,
     pub archive_region: String,
     pub archive_access_key: Secret,
@@ -50,12 +51,12 @@ impl Default for Sessions {
 impl Sessions {
     /// `None` if `hold` is not a valid duration.
     pub(crate) fn hold_ms(&self) -> Option<u64> {
-        millis(&self.hold)
+        parse_millis(&self.hold)
     }
 
     /// `None` if `keep` is empty or not a valid duration.
     pub(crate) fn keep_ms(&self) -> Option<u64> {
-        millis(&self.keep)
+        parse_millis(&self.keep)
     }
 
     pub(crate) fn archive(&self) -> Option<ArchiveConfig> {
@@ -66,22 +67,26 @@ impl Sessions {
             ("access_key_id", self.archive_access_key.reveal()),
             ("secret_access_key", self.archive_secret_key.reveal()),
         ];
-        let given = options.into_iter().filter(|(_, value)| !value.is_empty());
-        let options = given.map(|(name, value)| (name.into(), value.into())).collect();
+        let non_empty = options.into_iter().filter(|(_, value)| !value.is_empty());
+        let options = non_empty.map(|(name, value)| (name.into(), value.into())).collect();
         (!self.archive.is_empty()).then(|| ArchiveConfig { url: self.archive.clone(), options })
     }
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let bad_duration =
             |key, text: &str| Problem::new(key, format!("{text:?} is not a duration like 10m or 90d"));
-        let too_small =
-            || Problem::new("sessions.bytes_max", format!("{} is less than {BYTES_MIN}", self.bytes_max));
+        let too_small = || {
+            Problem::new(
+                "sessions.bytes_max",
+                format!("{} is less than {SMALLEST_SIZE_LIMIT}", self.bytes_max),
+            )
+        };
         let archive_error = self.archive().and_then(|archive| archive.check().err());
         let problems = [
             self.hold_ms().is_none().then(|| bad_duration("sessions.hold", &self.hold)),
             (!self.keep.is_empty() && self.keep_ms().is_none())
                 .then(|| bad_duration("sessions.keep", &self.keep)),
-            (self.bytes_max < BYTES_MIN).then(too_small),
+            (self.bytes_max < SMALLEST_SIZE_LIMIT).then(too_small),
             archive_error.map(|error| Problem::new("sessions.archive", error.to_string())),
         ];
         problems.into_iter().flatten().collect()
@@ -89,7 +94,7 @@ impl Sessions {
 }
 
 /// Parses a positive duration such as `10m` into milliseconds.
-fn millis(text: &str) -> Option<u64> {
-    let length = humantime::parse_duration(text).ok().filter(|length| *length > Duration::ZERO)?;
-    u64::try_from(length.as_millis()).ok()
+fn parse_millis(text: &str) -> Option<u64> {
+    let duration = humantime::parse_duration(text).ok().filter(|duration| *duration > Duration::ZERO)?;
+    u64::try_from(duration.as_millis()).ok()
 }

@@ -1,5 +1,5 @@
-//! The `web` section of the configuration: an extra port that serves the web page to browsers without a
-//! client certificate, such as a phone's.
+//! The `web` section of a node's configuration. It can open a port, in addition to the API port, that serves the web page to
+//! browsers that have no client certificate, for example on a phone.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,29 +9,29 @@ use url::Url;
 
 use crate::config::Problem;
 
-/// Section `web`.
+/// The settings in the `web` section.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Web {
     /// The `ADDRESS:PORT` to bind. Without it the port is not opened.
     pub listen: Option<String>,
-    /// The URL that people open, which may lead to a reverse proxy or another node. Links in notifications
-    /// and QR codes begin with it.
+    /// The URL that people open in a browser. It can point to a reverse proxy or to another node. Links in notifications and QR
+    /// codes begin with this URL.
     pub url: Option<String>,
-    /// The certificate and its key, as PEM files. Without them the port speaks plain HTTP, for use behind a
-    /// reverse proxy.
+    /// The TLS certificate, as a PEM file. Without it the port speaks plain HTTP, for use behind a reverse proxy.
     pub cert_file: Option<PathBuf>,
+    /// The certificate's private key, as a PEM file.
     pub key_file: Option<PathBuf>,
 }
 
 impl Web {
     /// `listen` as a socket address; `None` if it is absent or invalid.
-    pub(crate) fn address(&self) -> Option<SocketAddr> {
+    pub(crate) fn listen_address(&self) -> Option<SocketAddr> {
         self.listen.as_ref()?.parse().ok()
     }
 
-    /// `url` as browsers write it in the header `Origin`: lower case, no default port, no slash at the end.
-    /// `None` if `url` is absent, or is anything but an HTTP or HTTPS origin.
+    /// Returns `url` as browsers write it in the `Origin` header: in lower case, without a default port or a trailing slash.
+    /// Returns `None` if `url` is absent, is not HTTP or HTTPS, or has more than a scheme, a host and a port.
     pub(crate) fn origin(&self) -> Option<String> {
         let url = Url::parse(self.url.as_ref()?).ok()?;
         let origin = url.origin().ascii_serialization();
@@ -40,7 +40,7 @@ impl Web {
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
-        if let Some(listen) = self.listen.as_ref().filter(|_| self.address().is_none()) {
+        if let Some(listen) = self.listen.as_ref().filter(|_| self.listen_address().is_none()) {
             problems.push(Problem::new(
                 "web.listen",
                 format!("{listen:?} is not ADDRESS:PORT, such as 0.0.0.0:8443"),
@@ -51,7 +51,10 @@ impl Web {
                 .push(Problem::new("web.url", format!("{url:?} is not https://HOST[:PORT], without a path")));
         }
         if self.listen.is_some() && self.url.is_none() {
-            problems.push(Problem::new("web.url", "web.listen needs it: the address that browsers use"));
+            problems.push(Problem::new(
+                "web.url",
+                "set it to the URL that browsers use; it is required when web.listen is set",
+            ));
         }
         if self.cert_file.is_some() != self.key_file.is_some() {
             problems
@@ -66,13 +69,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_url_is_an_origin() {
+    fn origin_normalizes_the_url_and_rejects_anything_but_an_http_origin() {
         let origin = |url: &str| Web { url: Some(url.to_owned()), ..Web::default() }.origin();
         assert_eq!(origin("HTTPS://Farm.example:443/").as_deref(), Some("https://farm.example"));
         assert_eq!(origin("http://[::1]:8080").as_deref(), Some("http://[::1]:8080"));
-        for bad in ["farm.example", "ftp://a", "https://a/path", "https://u@a", "https://a?q", "https://a#f"]
+        for bad_url in
+            ["farm.example", "ftp://a", "https://a/path", "https://u@a", "https://a?q", "https://a#f"]
         {
-            assert_eq!(origin(bad), None, "{bad}");
+            assert_eq!(origin(bad_url), None, "{bad_url}");
         }
     }
 }

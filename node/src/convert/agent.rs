@@ -1,77 +1,85 @@
-//! Converts between the messages of a host's agent and the types of the replicated state.
+//! Converts between the protobuf messages of a host agent (the daemon on each host) and the types of the replicated state.
 //!
-//! An *observation* is the agent's report of one runner's state. Its *epoch* identifies one start of the runner, and `rev` numbers the
-//! observations within that epoch. A *fence* is a host's means of killing a runner's whole process tree.
+//! A *runner* is a command that the cluster runs on a host. An *observation* is the host agent's report of one runner's state.
+//! The observation's *epoch* identifies one start of the runner, and `rev` numbers the observations within that epoch.
 
 use stratavore_model::command::{HostConnect, Observation};
-use stratavore_model::host::{Fence, HostFacts};
+use stratavore_model::host::{HostFacts, KillMechanism};
 use stratavore_model::{HostId, Millis, NodeId, ObservedKey};
 use stratavore_proto::v1;
 
 use crate::convert::{id, runner};
 
-/// Converts an agent's first message on a connection to the command that registers the connection. `gateway` is the node that the agent
-/// has connected to. Invalid observations are left out and logged.
-pub(crate) fn host_connect(host: HostId, gateway: NodeId, hello: v1::Hello) -> HostConnect {
+/// Converts an agent's first message on a connection to the command that registers the connection. `gateway` is the node that the
+/// agent has connected to. Invalid observations are left out and logged.
+pub(crate) fn host_connect_from_hello(host: HostId, gateway: NodeId, hello: v1::Hello) -> HostConnect {
     HostConnect {
         host,
         boot_id: hello.boot_id,
-        facts: facts(hello.facts.unwrap_or_default()),
+        facts: facts_from_proto(hello.facts.unwrap_or_default()),
         agent_version: hello.version,
         gateway,
+        // The agent numbers its connections in sequence.
         connection: hello.connection,
-        // The newest Raft log position whose placements of runners the agent has received. It has the same type as an epoch.
-        seen: hello.seen.map(id::epoch_of),
-        observations: observations(host, hello.runners),
+        // The agent has received every request to start a runner up to this Raft log position. The type `Epoch` is used for log
+        // positions too.
+        seen: hello.seen.map(id::epoch_from_proto),
+        observations: observations_from_proto(host, hello.runners),
     }
 }
 
-fn facts(message: v1::HostFacts) -> HostFacts {
+/// Converts what a host agent reports about its machine: its capacity and its features.
+fn facts_from_proto(message: v1::HostFacts) -> HostFacts {
     HostFacts {
+        // By default each runner uses one slot.
         slots: message.slots,
         cpu_milli: message.cpu_milli,
         memory_bytes: message.memory_bytes,
         features: message.features,
-        fence: Fence::from_text(&message.fence),
+        // `fence` says how the host kills all processes of a runner, for example through a cgroup.
+        fence: KillMechanism::from_text(&message.fence),
     }
 }
 
-/// Converts the valid observations, and logs a warning for each other one, since a correct agent never sends those.
-pub(crate) fn observations(host: HostId, messages: Vec<v1::Observation>) -> Vec<Observation> {
+/// Converts the valid observations. Each invalid observation is left out and logged as a warning, because a correct agent never
+/// sends one.
+pub(crate) fn observations_from_proto(host: HostId, messages: Vec<v1::Observation>) -> Vec<Observation> {
     let convert = |message: v1::Observation| {
-        let name = message.runner.clone();
-        let converted = observation(message);
+        let runner_id = message.runner.clone();
+        let converted = observation_from_proto(message);
         if converted.is_none() {
-            tracing::warn!(%host, runner = %name.escape_debug(), "observation cannot be read");
+            tracing::warn!(%host, runner = %runner_id.escape_debug(), "ignoring an invalid observation from the host agent");
         }
         converted
     };
     messages.into_iter().filter_map(convert).collect()
 }
 
-fn observation(message: v1::Observation) -> Option<Observation> {
+/// Returns `None` if the runner id is malformed, the epoch is missing, or the state is not one that a host is allowed to report.
+fn observation_from_proto(message: v1::Observation) -> Option<Observation> {
     let started_at = u64::try_from(message.started_at_unix_ms).ok().filter(|at| *at > 0);
     Some(Observation {
         runner: message.runner.parse().ok()?,
-        epoch: id::epoch_of(message.epoch?),
+        epoch: id::epoch_from_proto(message.epoch?),
         rev: message.rev,
         state: runner::reported_state(message.state)?,
         pid: message.pid,
-        exit: message.exit.map(runner::exit_of),
+        exit: message.exit.map(runner::exit_from_proto),
         reason: message.reason,
         started_at: started_at.map(Millis),
-        fence: Fence::from_text(&message.fence),
+        // How the host kills this runner's processes.
+        fence: KillMechanism::from_text(&message.fence),
     })
 }
 
 /// Builds the message that tells an agent which observations are committed, so that it can stop sending them.
-pub(crate) fn observed_ack(keys: impl IntoIterator<Item = ObservedKey>) -> v1::ObservedAck {
-    let key = |key: ObservedKey| v1::ObservedKey {
+pub(crate) fn build_observed_ack(keys: impl IntoIterator<Item = ObservedKey>) -> v1::ObservedAck {
+    let key_to_proto = |key: ObservedKey| v1::ObservedKey {
         runner: key.runner.to_string(),
-        epoch: Some(id::epoch(key.epoch)),
+        epoch: Some(id::epoch_to_proto(key.epoch)),
         rev: key.rev,
     };
-    v1::ObservedAck { runners: keys.into_iter().map(key).collect() }
+    v1::ObservedAck { runners: keys.into_iter().map(key_to_proto).collect() }
 }
 
 #[cfg(test)]
@@ -79,21 +87,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_observations_are_left_out_and_the_others_stay() {
+    fn invalid_observations_are_left_out_and_valid_ones_are_kept() {
         let host = "0123456789".parse().unwrap();
         let good = v1::Observation {
             runner: "abcdefghjk".into(),
             epoch: Some(v1::Epoch { incarnation: 1, index: 7 }),
             rev: 3,
             state: v1::RunnerState::Running as i32,
+            // A negative start time is dropped, but the observation stays valid.
             started_at_unix_ms: -5,
             ..Default::default()
         };
         let bad_id = v1::Observation { runner: "no".into(), ..good.clone() };
         let no_epoch = v1::Observation { epoch: None, ..good.clone() };
+        // Only the cluster assigns the state `Lost`, so a host must not report it.
         let lost = v1::Observation { state: v1::RunnerState::Lost as i32, ..good.clone() };
-        let read = observations(host, vec![bad_id, good, no_epoch, lost]);
-        assert_eq!(read.len(), 1);
-        assert_eq!((read[0].rev, read[0].started_at), (3, None));
+        let converted = observations_from_proto(host, vec![bad_id, good, no_epoch, lost]);
+        assert_eq!(converted.len(), 1);
+        assert_eq!((converted[0].rev, converted[0].started_at), (3, None));
     }
 }

@@ -1,4 +1,6 @@
-//! Converts API requests to the commands that are proposed to Raft.
+//! Converts API requests to the commands that are proposed to Raft. Each public function is named after the request that it
+//! converts; none of them carries the request out. A runner is a program that the cluster runs on a host, and a launch is a
+//! request for runners.
 
 use stratavore_model::command::{
     AdoptRunner, CordonHost, CreateProject, CreateToken, Joiner, Kill, LAUNCH_COUNT_MAX, LabelHost, Launch,
@@ -23,21 +25,23 @@ pub fn create_project(request: v1::CreateProjectRequest) -> Result<Command, Reje
 }
 
 pub fn set_quota(request: &v1::SetQuotaRequest) -> Result<Command, Rejected> {
-    // A request that names no quota sets the number of runners.
+    // If the request does not say which quota it sets, it sets the project's maximum number of runners.
     if request.quota.is_empty() {
         let project = id::parse("project", &request.project)?;
         return Ok(Command::SetQuota(SetQuota { project, max_runners: request.max_runners }));
     }
-    // The amounts of runners, CPU and memory, in this order. Only the one that the request names is set.
-    let amounts = Resource::ALL.map(|kind| (kind.name() == request.quota).then_some(request.amount));
-    match (id::parse_optional("project", &request.project)?, amounts) {
+    // The limits on runners, CPU and memory, in this order. Only the limit that the request selects is `Some`.
+    let limits = Resource::ALL.map(|kind| (kind.name() == request.quota).then_some(request.amount));
+    match (id::parse_optional("project", &request.project)?, limits) {
         (_, [None, None, None]) => {
-            let next = "use max-runners, max-cpu or max-memory; tokens a day are set as a budget";
-            Err(Rejected::bad_argument("quota", "there is no such quota", next))
+            let advice =
+                "use max-runners, max-cpu or max-memory; to limit model tokens per day, set a budget";
+            Err(Rejected::bad_argument("quota", "there is no such quota", advice))
         }
         (Some(project), [Some(runners), ..]) => {
             Ok(Command::SetQuota(SetQuota { project, max_runners: runners.try_into().unwrap_or(u32::MAX) }))
         }
+        // Either a project's limit on CPU or memory, or, if `project` is `None`, any limit for the whole cluster.
         (project, [runners, cpu_milli, memory_bytes]) => {
             // `configured` is set only for a change that comes from the configuration file.
             let set = SetResourceQuotas { project, runners, cpu_milli, memory_bytes, configured: None };
@@ -46,12 +50,13 @@ pub fn set_quota(request: &v1::SetQuotaRequest) -> Result<Command, Rejected> {
     }
 }
 
-/// Converts a launch and generates random ids for its runners. The state machine checks that they are unused.
+/// Converts a launch and generates random ids for its runners. The state machine later checks that these ids are unused.
 pub fn launch(request: v1::LaunchRunnersRequest) -> Result<Command, Rejected> {
-    launch_of(request).map(Command::Launch)
+    parse_launch(request).map(Command::Launch)
 }
 
-pub(crate) fn launch_of(request: v1::LaunchRunnersRequest) -> Result<Launch, Rejected> {
+/// Like [`launch`], but does not wrap the result in a [`Command`].
+pub(crate) fn parse_launch(request: v1::LaunchRunnersRequest) -> Result<Launch, Rejected> {
     let count = usize::try_from(request.count.max(1)).unwrap_or(usize::MAX);
     if count > LAUNCH_COUNT_MAX {
         return Err(Rejected::bad_argument(
@@ -63,16 +68,17 @@ pub(crate) fn launch_of(request: v1::LaunchRunnersRequest) -> Result<Launch, Rej
     let ids = (0..count).map(|_| id::random().map(RunnerId::from_random)).collect::<Result<_, _>>();
     Ok(Launch {
         project: id::parse("project", &request.project)?,
-        ids: ids.map_err(|error| no_randomness(&error))?,
-        name: runner_name(&request.name, count)?,
-        spec: runner::spec_of(request.spec.unwrap_or_default())?,
+        ids: ids.map_err(|error| randomness_failure(&error))?,
+        name: parse_runner_name(&request.name, count)?,
+        spec: runner::spec_from_proto(request.spec.unwrap_or_default())?,
+        // Whether to refuse the launch if its runners would have to wait for quota or for a host.
         no_queue: request.no_queue,
     })
 }
 
-/// Parses the name for the runners of a launch. The name "all" is reserved, but only a single runner would get it: if there are
-/// several, each has a number appended.
-fn runner_name(name: &str, count: usize) -> Result<Option<RunnerName>, Rejected> {
+/// Parses the name for the runners of a launch. The name "all" is reserved. It is refused only if `count` is 1, because in
+/// a launch of several runners each name gets a number appended.
+fn parse_runner_name(name: &str, count: usize) -> Result<Option<RunnerName>, Rejected> {
     if name == "all" && count == 1 {
         let message = "a runner cannot have the name \"all\": `kill` takes that word to mean every runner";
         return Err(Rejected::bad_argument("name", message, "choose another --name"));
@@ -89,18 +95,19 @@ pub fn kill(request: v1::KillRunnersRequest) -> Result<Command, Rejected> {
             return Err(Rejected::bad_argument(
                 "runners",
                 "exactly one of runners, project and all must be given",
-                "name the runners, or a project, or all",
+                "select runners by name, select a project, or select all runners",
             ));
         }
     };
     Ok(Command::Kill(Kill { selector, force: request.force }))
 }
 
-/// Converts a request to give a project to a runner that a restored cluster does not know.
+/// Converts a request to adopt a runner, that is, to assign it to a project. After a restore from a backup, hosts can have
+/// runners that the cluster has no record of, and these need to be adopted.
 pub fn adopt(request: v1::AdoptRunnerRequest) -> Result<Command, Rejected> {
     let project = id::parse("project", &request.project)?;
-    let count = 1;
-    let name = runner_name(&request.name, count)?;
+    let runner_count = 1;
+    let name = parse_runner_name(&request.name, runner_count)?;
     Ok(Command::AdoptRunner(AdoptRunner { runner: request.runner, project, name }))
 }
 
@@ -108,7 +115,7 @@ pub fn restart(request: v1::RestartRunnerRequest) -> Command {
     Command::Restart(Restart { runner: request.runner })
 }
 
-/// A cordoned host takes no new runners.
+/// Converts a request to cordon or uncordon a host. A cordoned host takes no new runners.
 pub fn cordon(request: v1::SetHostCordonRequest) -> Command {
     Command::CordonHost(CordonHost { host: request.host, cordoned: request.cordoned })
 }
@@ -121,6 +128,8 @@ pub fn remove_host(request: v1::RemoveHostRequest) -> Command {
     Command::RemoveHost(RemoveHost { host: request.host, force: request.force })
 }
 
+/// Converts a request for a join token, the secret with which a host, node or user joins the cluster. `request.role` says which
+/// of these can join, and `request.roles` are the permissions that a joining user gets.
 pub fn create_token(request: v1::CreateTokenRequest) -> Result<Command, Rejected> {
     if request.roles.is_some() && request.role() != v1::Role::User {
         return Err(Rejected::bad_argument(
@@ -131,11 +140,11 @@ pub fn create_token(request: v1::CreateTokenRequest) -> Result<Command, Rejected
     }
     Ok(Command::CreateToken(CreateToken {
         id: id::parse("token_id", &request.token_id)?,
-        role: token::role_of(request.role)?,
+        role: token::role_from_proto(request.role)?,
         ttl_ms: request.ttl_ms,
-        roles: request.roles.as_ref().map(user::roles_of).transpose()?.map(Into::into),
+        roles: request.roles.as_ref().map(user::parse_roles).transpose()?.map(Into::into),
         labels: request.labels,
-        secret_sha256: id::digest("secret_sha256", &request.secret_sha256)?,
+        secret_sha256: id::parse_sha256("secret_sha256", &request.secret_sha256)?,
     }))
 }
 
@@ -143,9 +152,9 @@ pub fn revoke_token(request: &v1::RevokeTokenRequest) -> Result<Command, Rejecte
     Ok(Command::RevokeToken(RevokeToken { id: id::parse("token_id", &request.token_id)? }))
 }
 
-/// Converts a request to join the cluster with a token. The caller has computed the hash of the token's secret and the hash of the
-/// joiner's public key (`spki`).
-pub fn redeem(
+/// Converts a request to join the cluster with a join token. The caller has computed the hash of the token's secret and the hash
+/// of the joiner's public key (`spki`).
+pub fn redeem_token(
     request: v1::JoinRequest,
     secret_sha256: [u8; 32],
     spki: [u8; 32],
@@ -154,7 +163,7 @@ pub fn redeem(
         Ok(v1::Role::Host) => Joiner::Host {
             id: match id::parse_optional("host_id", &request.host_id)? {
                 Some(id) => id,
-                None => id::random().map(HostId::from_random).map_err(|error| no_randomness(&error))?,
+                None => id::random().map(HostId::from_random).map_err(|error| randomness_failure(&error))?,
             },
             name: id::parse_optional("name", &request.name)?,
             labels: request.labels,
@@ -176,7 +185,7 @@ pub fn redeem(
             return Err(Rejected::bad_argument(
                 "role",
                 "role is missing",
-                "send the role that the token names",
+                "send the role for which the token was created",
             ));
         }
     };
@@ -184,7 +193,7 @@ pub fn redeem(
     Ok(Command::RedeemToken(RedeemToken { token, secret_sha256, spki, joiner }))
 }
 
-fn no_randomness(error: &id::NoRandomness) -> Rejected {
+fn randomness_failure(error: &id::NoRandomness) -> Rejected {
     Rejected::new(
         stratavore_model::Code::InternalError,
         error.to_string(),
@@ -204,8 +213,8 @@ mod tests {
         assert_eq!(first.ids.len(), 3);
         assert!(first.ids.iter().all(|id| !second.ids.contains(id)));
         let zero = v1::LaunchRunnersRequest { count: 0, ..request.clone() };
-        let Command::Launch(one) = launch(zero).unwrap() else { panic!("not a launch") };
-        assert_eq!(one.ids.len(), 1);
+        let Command::Launch(single) = launch(zero).unwrap() else { panic!("not a launch") };
+        assert_eq!(single.ids.len(), 1, "a count of 0 means one runner");
         assert!(launch(v1::LaunchRunnersRequest { count: u32::MAX, ..request }).is_err());
     }
 
@@ -224,11 +233,11 @@ mod tests {
     #[test]
     fn a_joining_node_must_say_where_it_listens() {
         let request = v1::JoinRequest { role: v1::Role::Node as i32, ..Default::default() };
-        let rejected = redeem(request.clone(), [0; 32], [0; 32]).unwrap_err();
+        let rejected = redeem_token(request.clone(), [0; 32], [0; 32]).unwrap_err();
         assert_eq!(rejected.field.as_deref(), Some("node"));
         let node = Some(v1::NodeAddress { raft: "10.0.0.1:50053".into(), ..Default::default() });
         let request = v1::JoinRequest { node, token_id: "0123456789".into(), ..request };
-        let command = redeem(request, [0; 32], [0; 32]).unwrap();
+        let command = redeem_token(request, [0; 32], [0; 32]).unwrap();
         assert!(matches!(command, Command::RedeemToken(RedeemToken { joiner: Joiner::Node { .. }, .. })));
     }
 }

@@ -1,4 +1,5 @@
-//! Converts a launch's placement constraints, and the amounts of countable resources such as GPUs, between API messages and the model.
+//! Converts placement constraints and amounts of countable resources, such as GPUs, between API messages and the types of
+//! `stratavore_model`. Placement constraints say on which hosts a runner (a program that the cluster runs) can be started.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,32 +9,32 @@ use stratavore_model::{Rejected, State};
 use stratavore_proto::v1;
 
 pub(crate) fn to_proto(constraints: &Constraints) -> v1::Constraints {
-    let texts = |conditions: &[Condition]| conditions.iter().map(Condition::to_string).collect();
+    let to_strings = |conditions: &[Condition]| conditions.iter().map(Condition::to_string).collect();
     v1::Constraints {
         group: constraints.group.as_ref().map(|group| group.as_str().to_owned()).unwrap_or_default(),
         spread: constraints.spread.clone(),
         resources: constraints.amounts().map(|(name, amount)| (name.clone(), *amount)).collect(),
         tolerations: constraints.tolerations.clone(),
-        require: texts(&constraints.require),
-        forbid: texts(&constraints.forbid),
-        prefer: texts(&constraints.prefer),
-        avoid: texts(&constraints.avoid),
+        require: to_strings(&constraints.require),
+        forbid: to_strings(&constraints.forbid),
+        prefer: to_strings(&constraints.prefer),
+        avoid: to_strings(&constraints.avoid),
     }
 }
 
 /// Parses the constraints of an API request.
-pub(crate) fn of(message: v1::Constraints) -> Result<Arc<Constraints>, Rejected> {
-    let conditions =
+pub(crate) fn from_proto(message: v1::Constraints) -> Result<Arc<Constraints>, Rejected> {
+    let parse_conditions =
         |texts: &[String]| texts.iter().map(|text| parse_condition(text)).collect::<Result<_, _>>();
     Ok(Arc::new(Constraints {
-        require: conditions(&message.require)?,
-        forbid: conditions(&message.forbid)?,
-        prefer: conditions(&message.prefer)?,
-        avoid: conditions(&message.avoid)?,
+        require: parse_conditions(&message.require)?,
+        forbid: parse_conditions(&message.forbid)?,
+        prefer: parse_conditions(&message.prefer)?,
+        avoid: parse_conditions(&message.avoid)?,
         group: Some(message.group).filter(|name| !name.is_empty()).map(Group::named),
         spread: message.spread,
         resources: message.resources,
-        // Validation of the launch later moves the cluster-wide resources from `resources` to here.
+        // `shared` is for cluster-wide resources. They stay in `resources` until the request is validated.
         shared: Amounts::new(),
         tolerations: message.tolerations,
     }))
@@ -49,16 +50,17 @@ fn parse_condition(text: &str) -> Result<Condition, Rejected> {
     })
 }
 
-/// Returns the total and the used amount of each resource. A resource that was removed is still listed while runners use some of it.
-pub(crate) fn uses(totals: &Amounts, used: &Amounts) -> BTreeMap<String, v1::ResourceUse> {
-    let use_of = |name: &String| {
+/// Returns the total and the used amount of each resource. A resource that was removed is still listed while runners use some of
+/// it.
+pub(crate) fn resource_usage_to_proto(totals: &Amounts, used: &Amounts) -> BTreeMap<String, v1::ResourceUse> {
+    let usage_of = |name: &String| {
         let [total, used] = [totals, used].map(|amounts| amounts.get(name).copied().unwrap_or(0));
         (name.clone(), v1::ResourceUse { total, used })
     };
-    totals.keys().chain(used.keys()).map(use_of).collect()
+    totals.keys().chain(used.keys()).map(usage_of).collect()
 }
 
-/// Returns the use of the resources that belong to the whole cluster and not to one host.
-pub(crate) fn shared(state: &State) -> BTreeMap<String, v1::ResourceUse> {
-    uses(state.shared_resources(), state.shared_in_use())
+/// Returns the total and the used amount of each resource that belongs to the whole cluster and not to one host.
+pub(crate) fn shared_resource_usage_to_proto(state: &State) -> BTreeMap<String, v1::ResourceUse> {
+    resource_usage_to_proto(state.shared_resources(), state.shared_in_use())
 }

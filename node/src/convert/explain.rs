@@ -1,4 +1,5 @@
-//! Builds the response of `stratavore explain`, in which the scheduler says why a runner is on its host or why it waits.
+//! Builds the response of `stratavore explain`, in which the scheduler says why a runner (a command that the cluster runs) was
+//! placed on its host, or why it is still waiting to start.
 
 use stratavore_model::runner::RunnerRecord;
 use stratavore_model::{Millis, State};
@@ -7,11 +8,15 @@ use stratavore_scheduler::{HostVerdict, View};
 
 use crate::convert::runner;
 
-/// `now` is this node's time. The replicated clock, `state.now()`, is used instead if it is later.
-pub(crate) fn to_proto(record: &RunnerRecord, state: &State, now: Millis) -> v1::ExplainRunnerResponse {
+/// Asks the scheduler to explain the runner `record`, and returns the explanation as an API response. `now` is the time by this
+/// node's clock. If the time in the replicated state, `state.now()`, is later, that time is used instead.
+pub(crate) fn build_response(record: &RunnerRecord, state: &State, now: Millis) -> v1::ExplainRunnerResponse {
     let explanation = stratavore_scheduler::explain(&View::of(state), record.id, now.max(state.now()));
-    let (summary, advice, hosts, queue_position) =
-        explanation.map(|why| (why.summary, why.advice, why.hosts, why.queue_position)).unwrap_or_default();
+    let (summary, advice, hosts, queue_position) = explanation
+        .map(|explanation| {
+            (explanation.summary, explanation.advice, explanation.hosts, explanation.queue_position)
+        })
+        .unwrap_or_default();
     let verdict_to_proto = |verdict: HostVerdict| v1::HostVerdict {
         host: verdict.name,
         feasible: verdict.feasible,
@@ -28,8 +33,8 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State, now: Millis) -> v1:
 }
 
 /// Returns only the one-sentence summary of the explanation.
-pub(crate) fn summary(record: &RunnerRecord, state: &State, now: Millis) -> String {
+pub(crate) fn summarize(record: &RunnerRecord, state: &State, now: Millis) -> String {
     stratavore_scheduler::explain(&View::of(state), record.id, now.max(state.now()))
-        .map(|why| why.summary)
+        .map(|explanation| explanation.summary)
         .unwrap_or_default()
 }

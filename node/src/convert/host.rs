@@ -1,4 +1,5 @@
-//! Converts the replicated record of a host to its API message. A host's gateway is the node to which it is connected.
+//! Converts the replicated record of a host to its API message. A host is a machine on which the cluster runs commands, called
+//! runners.
 
 use stratavore_model::State;
 use stratavore_model::host::{HostRecord, HostState};
@@ -6,44 +7,53 @@ use stratavore_proto::v1;
 
 use crate::convert::{constraints, id};
 
-/// Converts a host. `lease_ms_left` is how long the host still counts as present without further contact, as the leader reports it. It is
-/// `None` if that time is unlimited or unknown.
+/// Converts a host's record.
+///
+/// A host holds a *lease*, which it renews by contacting the cluster. When the lease runs out, the host counts as unreachable.
+/// `lease_ms_left` is the remaining time according to the Raft leader, or `None` if that time is unlimited or unknown.
 pub(crate) fn to_proto(
     record: &HostRecord,
     state: &State,
     lease_ms_left: Option<i64>,
-    connected: bool,
+    is_connected: bool,
 ) -> v1::Host {
     let load = state.host_load(record.id);
     v1::Host {
         id: record.id.to_string(),
         name: record.name.to_string(),
-        state: host_state(record.state) as i32,
+        state: host_state_to_proto(record.state) as i32,
         labels: record.labels.clone(),
+        // Slots measure the host's room for runners. By default, each runner takes one.
         slots: record.slots,
         slots_used: load.slots,
         boot_id: record.boot_id.clone(),
         lease_ms_left,
-        gateway: record.gateway.filter(|_| connected).map(|node| node.to_string()).unwrap_or_default(),
+        // The gateway is the node to which the host is connected.
+        gateway: record.gateway.filter(|_| is_connected).map(|node| node.to_string()).unwrap_or_default(),
+        // A cordoned host takes no new runners.
         cordoned: record.cordoned,
         cpu_milli: record.cpu_milli,
         memory_bytes: record.memory_bytes,
         runners: load.runners,
         features: record.features.clone(),
-        joined_at_unix_ms: id::millis(record.joined_at),
+        joined_at_unix_ms: id::millis_to_proto(record.joined_at),
         agent_version: record.agent_version.clone(),
+        // Whether the host sets deadlines for killing its runners in case it cannot renew its lease: `unbounded` (no), `bounding`
+        // (it is starting to) or `bounded` (yes).
         lease: record.lease.bound.as_str().to_owned(),
         // Each countable resource of the host, such as GPUs, with the amount in use.
-        resources: constraints::uses(&record.resources, load.resources()),
+        resources: constraints::resource_usage_to_proto(&record.resources, load.resources()),
+        // Tags that keep away every runner that does not explicitly tolerate them.
         taints: record.taints.clone(),
         draining: record.draining,
         memory_pressure: record.memory_pressure,
-        // A forgotten host joined after the backup from which the cluster was restored.
+        // A host is forgotten if the cluster was restored from a backup that was taken before the host joined. The
+        // cluster creates a new record when such a host tries to connect, but refuses the host until it joins again.
         forgotten: state.is_forgotten(record),
     }
 }
 
-const fn host_state(state: HostState) -> v1::HostState {
+const fn host_state_to_proto(state: HostState) -> v1::HostState {
     match state {
         HostState::Joined => v1::HostState::Joined,
         HostState::Ready => v1::HostState::Ready,

@@ -1,5 +1,5 @@
-//! Parses ids with errors that name the request field, converts ids and times between API messages and the model, and reads the system's
-//! clock and random source.
+//! Small helpers for the API. They parse ids and similar fields of requests, convert ids and times between protobuf messages and
+//! the types of `stratavore_model`, and read the system's clock and random source.
 
 use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,8 +8,8 @@ use stratavore_model::{Epoch, EventId, IdError, Millis, Rejected};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
-/// Returns the wall-clock time, which goes into the entries that are proposed to Raft. It may jump back; the state machine keeps the
-/// cluster's time monotonic (rule P4 in docs/protocol.md).
+/// Returns the wall-clock time, which goes into the entries that are proposed to Raft. The wall clock can jump back, but the
+/// state machine keeps the cluster's time monotonic (rule P4 in docs/protocol.md).
 pub(crate) fn now() -> Millis {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Millis(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
@@ -23,7 +23,7 @@ pub(crate) struct NoRandomness(String);
 /// Returns random bytes from the operating system.
 ///
 /// # Errors
-/// Fails if the system's random source does.
+/// Fails if the system's random source fails.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], NoRandomness> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| NoRandomness(error.to_string()))?;
@@ -49,11 +49,11 @@ pub(crate) fn parse_optional<T: FromStr<Err = IdError>>(
     if text.is_empty() { Ok(None) } else { parse(field, text).map(Some) }
 }
 
-/// Parses the id with which a repeated request takes effect only once.
+/// Parses a request id. A client sends the same id when it retries a request, so that the request takes effect only once.
 ///
 /// # Errors
 /// Returns `bad_argument` if it is missing or not a UUID.
-pub(crate) fn request_id(text: &str) -> Result<Uuid, Rejected> {
+pub(crate) fn parse_request_id(text: &str) -> Result<Uuid, Rejected> {
     let advice = "send a fresh uuid v7 per request, and the same one again when you retry it";
     if text.is_empty() {
         return Err(Rejected::bad_argument("request_id", "request_id is missing", advice));
@@ -68,40 +68,50 @@ pub(crate) fn request_id(text: &str) -> Result<Uuid, Rejected> {
 ///
 /// # Errors
 /// Returns `bad_argument` if it does not have 32 bytes.
-pub(crate) fn digest(field: &str, bytes: &[u8]) -> Result<[u8; 32], Rejected> {
+pub(crate) fn parse_sha256(field: &str, bytes: &[u8]) -> Result<[u8; 32], Rejected> {
     bytes.try_into().map_err(|_| {
-        Rejected::bad_argument(field, format!("{field} has {} bytes, a SHA-256 has 32", bytes.len()), "")
+        Rejected::bad_argument(
+            field,
+            format!("{field} has {} bytes, but a SHA-256 hash has 32", bytes.len()),
+            "",
+        )
     })
 }
 
-/// Converts an epoch to its API message. An epoch is a position in the Raft log, and identifies one start of a runner.
-pub(crate) fn epoch(epoch: Epoch) -> v1::Epoch {
+/// Converts an epoch to its protobuf message. An epoch is the position of an entry in the Raft log. The position consists of the
+/// log index and the *incarnation*, a number that rises whenever the cluster is restored from a backup or recovers from a lost
+/// quorum.
+///
+/// For example, each start of a runner (a process that the cluster runs) is identified by the epoch of the entry that assigned
+/// the runner to a host.
+pub(crate) fn epoch_to_proto(epoch: Epoch) -> v1::Epoch {
     v1::Epoch { incarnation: epoch.incarnation, index: epoch.index }
 }
 
-/// The reverse of [`epoch`].
-pub(crate) fn epoch_of(message: v1::Epoch) -> Epoch {
+/// The reverse of [`epoch_to_proto`].
+pub(crate) fn epoch_from_proto(message: v1::Epoch) -> Epoch {
     Epoch { incarnation: message.incarnation, index: message.index }
 }
 
-/// Converts an event's id to its API message.
-pub(crate) fn event_id(id: EventId) -> v1::EventId {
+/// Converts an event's id to its protobuf message. The id is the position of the log entry that emitted the event, plus an
+/// `ordinal` that numbers the events of that entry.
+pub(crate) fn event_id_to_proto(id: EventId) -> v1::EventId {
     v1::EventId { incarnation: id.incarnation, index: id.index, ordinal: id.ordinal }
 }
 
-/// The reverse of [`event_id`].
-pub(crate) fn event_id_of(message: v1::EventId) -> EventId {
+/// The reverse of [`event_id_to_proto`].
+pub(crate) fn event_id_from_proto(message: v1::EventId) -> EventId {
     EventId { incarnation: message.incarnation, index: message.index, ordinal: message.ordinal }
 }
 
-/// Converts a time to the signed milliseconds of API messages, saturating at `i64::MAX`.
-pub(crate) fn millis(at: Millis) -> i64 {
+/// Converts a time to the signed milliseconds of protobuf messages, saturating at `i64::MAX`.
+pub(crate) fn millis_to_proto(at: Millis) -> i64 {
     i64::try_from(at.0).unwrap_or(i64::MAX)
 }
 
-/// Like [`millis`], with 0 for `None`.
-pub(crate) fn millis_or_zero(at: Option<Millis>) -> i64 {
-    at.map_or(0, millis)
+/// Like [`millis_to_proto`], with 0 for `None`.
+pub(crate) fn optional_millis_to_proto(at: Option<Millis>) -> i64 {
+    at.map_or(0, millis_to_proto)
 }
 
 #[cfg(test)]
@@ -115,11 +125,11 @@ mod tests {
         assert_eq!((rejected.code, rejected.field.as_deref()), (Code::BadName, Some("project")));
         assert_eq!(parse_optional::<ProjectName>("project", ""), Ok(None));
         for bad in ["", "nonsense", &"x".repeat(5000)] {
-            let rejected = request_id(bad).unwrap_err();
+            let rejected = parse_request_id(bad).unwrap_err();
             assert_eq!(rejected.field.as_deref(), Some("request_id"));
             assert!(rejected.message.len() < 200);
         }
-        assert!(request_id("01939b5e-8f3a-7c4e-9d2b-1a2b3c4d5e6f").is_ok());
-        assert!(digest("secret_sha256", &[0; 31]).is_err());
+        assert!(parse_request_id("01939b5e-8f3a-7c4e-9d2b-1a2b3c4d5e6f").is_ok());
+        assert!(parse_sha256("secret_sha256", &[0; 31]).is_err());
     }
 }

@@ -1,10 +1,12 @@
-//! Converts between the identity in a certificate and the model's [`Actor`], which is a user, a host, a node or the system itself.
+//! Converts between the [`Identity`] in a certificate and the [`Actor`] that the replicated state records as the sender of a
+//! command. An actor is a user, a host, a node or the system (the cluster acting on its own).
 
 use stratavore_certs::Identity;
 use stratavore_model::{Actor, ClusterId, NodeId};
 
-/// Returns the actor for a certificate's identity. It is never `None` after a TLS handshake, which checks names by the same rules.
-pub(crate) fn actor(identity: &Identity) -> Option<Actor> {
+/// Returns the actor for a certificate's identity, or `None` if the host id or user name is malformed. That cannot happen for a
+/// certificate that has passed the TLS handshake, because the handshake validates ids and names by the same rules.
+pub(crate) fn to_actor(identity: &Identity) -> Option<Actor> {
     match identity {
         Identity::Node { id, .. } => Some(Actor::Node(NodeId(*id))),
         Identity::Host { id, .. } => id.parse().ok().map(Actor::Host),
@@ -13,7 +15,7 @@ pub(crate) fn actor(identity: &Identity) -> Option<Actor> {
 }
 
 /// Returns the identity to write into a certificate for `actor`, or `None` for the system, which has no certificate.
-pub(crate) fn identity(cluster: ClusterId, actor: &Actor) -> Option<Identity> {
+pub(crate) fn from_actor(cluster: ClusterId, actor: &Actor) -> Option<Identity> {
     let cluster = cluster.to_string();
     match actor {
         Actor::System => None,
@@ -31,11 +33,11 @@ mod tests {
     fn identities_survive_the_round_trip() {
         let cluster: ClusterId = "0123456789abcdef".parse().unwrap();
         for text in ["node/3", "host/0123456789", "user/alice"] {
-            let wanted: Actor = text.parse().unwrap();
-            let certified = identity(cluster, &wanted).unwrap();
-            assert_eq!(certified.to_string(), format!("spiffe://{cluster}/{text}"));
-            assert_eq!(actor(&certified), Some(wanted));
+            let original: Actor = text.parse().unwrap();
+            let certificate_identity = from_actor(cluster, &original).unwrap();
+            assert_eq!(certificate_identity.to_string(), format!("spiffe://{cluster}/{text}"));
+            assert_eq!(to_actor(&certificate_identity), Some(original));
         }
-        assert_eq!(identity(cluster, &Actor::System), None);
+        assert_eq!(from_actor(cluster, &Actor::System), None);
     }
 }

@@ -1,12 +1,13 @@
-//! Converts a runner's isolation between API messages and the model. With `Process` the runner runs under the agent's Unix account, and
-//! with `User` under an account of the person who launched it.
+//! Converts a runner's isolation between API messages and the model. A *runner* is a command that the cluster runs, and its
+//! *spec* is what was requested at its launch. With `Process` isolation, the runner uses the Unix account of the host agent, the
+//! daemon that starts it. With `User` isolation, it uses a Unix account that belongs to the person who launched it.
 
-use stratavore_model::isolation::ALWAYS_FEATURE;
+use stratavore_model::isolation::FORCED_ISOLATION_FEATURE;
 use stratavore_model::{HostRecord, Isolation, Rejected, RunnerSpec};
 use stratavore_proto::v1;
 
-/// Returns the API's enum number. `Process` becomes "unspecified", so that a client can launch a returned spec again even if the project
-/// requires `User` by then.
+/// Returns the API's enum number. `Process` becomes `Unspecified`, because a client can use a spec from the API to launch another
+/// runner. An explicit `Process` would be refused if the runner's project has meanwhile begun to require `User`.
 pub(crate) const fn to_proto(isolation: Isolation) -> i32 {
     match isolation {
         Isolation::Process => v1::Isolation::Unspecified as i32,
@@ -14,19 +15,21 @@ pub(crate) const fn to_proto(isolation: Isolation) -> i32 {
     }
 }
 
-/// Returns the isolation that a runner actually has, which is `User` on a host that isolates all runners, whatever the spec says.
-pub(crate) fn in_effect(spec: &RunnerSpec, host: Option<&HostRecord>) -> i32 {
-    let always = host.is_some_and(|host| host.features.iter().any(|feature| feature == ALWAYS_FEATURE));
-    // `true` converts to `User`, which is greater than `Process`.
-    to_proto(spec.isolation.max(always.into()))
+/// Returns the API's enum number for the isolation that a runner actually has. A host can be set to apply `User` to all its
+/// runners, whatever their specs say.
+pub(crate) fn effective_to_proto(spec: &RunnerSpec, host: Option<&HostRecord>) -> i32 {
+    let host_forces_user =
+        host.is_some_and(|host| host.features.iter().any(|feature| feature == FORCED_ISOLATION_FEATURE));
+    // `true` converts to `User` and `false` to `Process`. `max` picks the stricter isolation.
+    to_proto(spec.isolation.max(host_forces_user.into()))
 }
 
-/// Parses the API's enum number. Returns `None` for "unspecified". `field` names the request field in the error.
-pub(crate) fn of(field: &str, number: i32) -> Result<Option<Isolation>, Rejected> {
+/// Parses the API's enum number. Returns `None` for `Unspecified`. `field` names the request field in the error.
+pub(crate) fn from_proto(field: &str, number: i32) -> Result<Option<Isolation>, Rejected> {
     match v1::Isolation::try_from(number) {
         Ok(v1::Isolation::Unspecified) => Ok(None),
         Ok(v1::Isolation::Process) => Ok(Some(Isolation::Process)),
         Ok(v1::Isolation::User) => Ok(Some(Isolation::User)),
-        Err(_) => Err(super::runner::unknown_choice(field, number)),
+        Err(_) => Err(super::runner::unknown_choice_error(field, number)),
     }
 }

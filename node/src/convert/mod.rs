@@ -1,6 +1,6 @@
-//! Converts between protobuf messages and the model's types; no other module does that. Times and random ids are filled in here, before a
-//! command is proposed, so that applying it gives the same result on every node. A malformed field is reported with the model's
-//! `Rejected` error.
+//! Converts between protobuf messages and the types of `stratavore_model`, the replicated state machine; no other module does
+//! that. Times and random ids are filled in here, before a command is proposed to Raft, so that the command gives the same result
+//! on every node. A malformed field is reported as a `stratavore_model::Rejected` error.
 
 pub(crate) mod agent;
 pub(crate) mod command;

@@ -1,4 +1,8 @@
-//! Converts projects, their quotas, and the settings of their `.stratavore.yaml` file between API messages and the model.
+//! Converts projects, their quotas, and the settings in their `.stratavore.yaml` files between API messages (`v1`) and the types
+//! of the replicated state.
+//!
+//! A *runner* is a command that the cluster runs on a host. A *quota* limits how many runners run at once, or their total CPU or
+//! memory. The API also shows a daily budget of language-model tokens as a quota.
 
 use stratavore_model::project::ProjectRecord;
 use stratavore_model::quota::{self, Resource};
@@ -10,16 +14,20 @@ use crate::convert::id;
 
 pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
     let (name, file) = (&record.name, record.file.as_deref().cloned().unwrap_or_default());
+    // What the project's runners reserve on their hosts. A slot is a unit of room on a host; by default a runner takes one.
     let [slots, cpu_milli, memory_bytes] = state.reserved(name).map(saturating_u64);
-    let runners = saturating_u64(state.quota_use(Some(name))[Resource::Runners as usize]);
-    // A quota's scope says where it is set: on the project, or in the project's file.
-    let mut all_quotas = quotas(state, "project", Some(name), record.quotas());
-    // The first quota in the list is the project's number of runners. It counts every admitted runner, even one that has no host yet.
-    all_quotas.iter_mut().take(1).for_each(|quota| quota.used = state.admitted(name).into());
-    all_quotas.extend(token_quota(state, "project", &format!("project:{name}")));
-    all_quotas.extend(quotas(state, "file", Some(name), file.quotas));
+    let runners_on_hosts = saturating_u64(state.quota_use(Some(name))[Resource::Runners as usize]);
+    // A quota's scope says where the quota is set: `project` for the project's own settings, and `file` for its
+    // `.stratavore.yaml`.
+    let mut all_quotas = quotas_to_proto(state, "project", Some(name), record.quotas());
+    // The first quota in the list limits the number of runners. `quotas_to_proto` has counted only runners that have a host.
+    // But a runner counts against this quota as soon as it is *admitted* (allowed to run), even while it still waits for a host.
+    all_quotas.iter_mut().take(1).for_each(|quota| quota.used = state.admitted_runner_count(name).into());
+    all_quotas.extend(token_budget_as_quota(state, "project", &format!("project:{name}")));
+    all_quotas.extend(quotas_to_proto(state, "file", Some(name), file.quotas));
     all_quotas.extend(
-        token_quota(state, "file", &quota::file_scope(name.as_str())).filter(|_| file.tokens_per_day > 0),
+        token_budget_as_quota(state, "file", &quota::file_scope(name.as_str()))
+            .filter(|_| file.tokens_per_day > 0),
     );
     v1::Project {
         name: record.name.to_string(),
@@ -27,39 +35,47 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         command: record.command.clone(),
         agent: record.agent.clone(),
         max_runners: record.max_runners,
+        // The project's share of a busy cluster, relative to other projects. A stored 0 counts as 1.
         weight: record.weight.max(1),
         isolation: super::isolation::to_proto(record.isolation),
-        runners: u32::try_from(state.live(&record.name)).unwrap_or(u32::MAX),
-        created_at_unix_ms: id::millis(record.created_at),
+        runners: u32::try_from(state.live_runner_count_of(&record.name)).unwrap_or(u32::MAX),
+        created_at_unix_ms: id::millis_to_proto(record.created_at),
         time_zone: record.time_zone.clone(),
         description: file.description,
         quotas: all_quotas,
-        reserved: Some(v1::Resources { runners, slots, cpu_milli, memory_bytes }),
+        reserved: Some(v1::Resources { runners: runners_on_hosts, slots, cpu_milli, memory_bytes }),
     }
 }
 
 pub(crate) fn global_quotas(state: &State) -> Vec<v1::Quota> {
-    quotas(state, GLOBAL, None, state.global_quotas())
+    quotas_to_proto(state, GLOBAL, None, state.global_quotas())
         .into_iter()
-        .chain(token_quota(state, GLOBAL, GLOBAL))
+        .chain(token_budget_as_quota(state, GLOBAL, GLOBAL))
         .collect()
 }
 
-/// The quotas in `limits` that are set, each with its use by `project`, or by all projects if that is `None`.
-fn quotas(state: &State, scope: &str, project: Option<&ProjectName>, limits: Quotas) -> Vec<v1::Quota> {
+/// Converts the quotas that are set in `limits`. Each result includes how much of the quota `project` uses, or how much all
+/// projects use if `project` is `None`.
+fn quotas_to_proto(
+    state: &State,
+    scope: &str,
+    project: Option<&ProjectName>,
+    limits: Quotas,
+) -> Vec<v1::Quota> {
     let used = state.quota_use(project).map(saturating_u64);
     let quota = |resource: Resource| v1::Quota {
         name: resource.name().into(),
         scope: scope.into(),
-        limit: limits.of(resource),
+        limit: limits.limit_for(resource),
         used: used[resource as usize],
     };
     Resource::ALL.into_iter().map(quota).filter(|quota| quota.limit > 0).collect()
 }
 
-/// The daily token budget of `budget_scope`, if there is one, presented as a quota of `scope`.
-fn token_quota(state: &State, scope: &str, budget_scope: &str) -> Option<v1::Quota> {
-    let budget = quota::tokens_per_day(state, budget_scope)?;
+/// Presents a daily token budget as a quota with the scope `scope`. `budget_key` identifies the budget in `state`, for example
+/// `project:NAME`. Returns `None` if there is no such budget.
+fn token_budget_as_quota(state: &State, scope: &str, budget_key: &str) -> Option<v1::Quota> {
+    let budget = quota::daily_token_budget(state, budget_key)?;
     Some(v1::Quota {
         name: quota::TOKENS_PER_DAY.into(),
         scope: scope.into(),
@@ -84,7 +100,7 @@ pub(crate) fn file_to_proto(file: &ProjectFile) -> v1::ProjectFile {
     }
 }
 
-pub(crate) fn file_of(file: v1::ProjectFile) -> ProjectFile {
+pub(crate) fn project_file_from_proto(file: v1::ProjectFile) -> ProjectFile {
     ProjectFile {
         quotas: Quotas {
             runners: file.max_runners,
@@ -98,8 +114,8 @@ pub(crate) fn file_of(file: v1::ProjectFile) -> ProjectFile {
     }
 }
 
-/// Returns the file's section `claude` as the environment variables that Claude Code reads.
-pub(crate) fn variables(file: &ProjectFile) -> impl Iterator<Item = v1::EnvVar> {
+/// Converts the settings in the `claude` section of `.stratavore.yaml` to the environment variables that Claude Code reads.
+pub(crate) fn claude_env_vars(file: &ProjectFile) -> impl Iterator<Item = v1::EnvVar> {
     let model = Some(file.model.clone()).filter(|model| !model.is_empty());
     let max_tokens =
         Some(file.max_tokens).filter(|max_tokens| *max_tokens > 0).map(|max_tokens| max_tokens.to_string());

@@ -1,8 +1,13 @@
-//! Converts runners and their specs between API messages and the model, and builds the request with which a host starts a runner.
+//! Converts runners and their specs between API messages and the model (the types of the replicated state). It also builds the
+//! request that tells a host to start a runner.
 //!
-//! An epoch identifies one start of a runner. When a host loses contact with the cluster, a runner with the policy `keep` runs on, and
-//! one with `stop` is stopped after a time called its hold. A runner is shown as `lost` while nobody knows whether it runs; its stored
-//! state is then the last known one.
+//! - A *runner* is one command that the cluster runs. A *launch* is the request for it, and its *spec* holds the requested
+//!   settings.
+//! - *Placement* assigns a runner to a host. An *epoch* identifies one start of a runner.
+//! - A runner's *disconnect policy* applies when its host loses contact with the cluster. With `keep` the runner continues. With
+//!   `stop` it is stopped after a time called its *hold*.
+//! - Users see a runner's *shown state*. That is `lost` while nobody knows whether the runner runs, and otherwise the same as its
+//!   *stored state*. The stored state of a lost runner is the last one that was known.
 
 use stratavore_model::limits::spec_bytes;
 use stratavore_model::query::{ResolvedFilter, RunnerFilter};
@@ -16,34 +21,38 @@ use crate::convert::{constraints, id, isolation, project, session};
 
 /// Converts a runner to its API message.
 pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
-    let shown = record.shown_state();
+    let runner_state = record.shown_state();
     let host = record.host.and_then(|host| state.host(host));
+    // `retry` holds the runner's previous start, and the time before which it must not be restarted.
     let retry = record.retry.clone().unwrap_or_default();
     let (restart_attempts, restart_limit) = record.restarts_in_a_row();
-    let live_session = stratavore_model::session::of_runner(state, record).filter(|_| record.is_live());
+    // A *session* is a conversation with a coding agent. The message's `activity` is the session's state, such as `working`.
+    let live_session =
+        stratavore_model::session::session_of_runner(state, record).filter(|_| record.is_live());
     v1::Runner {
         activity: live_session.map(|session| session.shown_state(state).into()).unwrap_or_default(),
         activity_detail: live_session.map(|session| session.detail(state)).unwrap_or_default(),
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),
-        state: shown_state(shown) as i32,
-        epoch: record.epoch.map(id::epoch),
+        state: shown_state_to_proto(runner_state) as i32,
+        epoch: record.epoch.map(id::epoch_to_proto),
         host: host.map(|host| host.name.to_string()).unwrap_or_default(),
         pid: record.pid,
         spec: Some(v1::RunnerSpec {
-            isolation: isolation::in_effect(&record.spec, host),
+            isolation: isolation::effective_to_proto(&record.spec, host),
             ..spec_to_proto(&record.spec)
         }),
-        created_at_unix_ms: id::millis(record.created_at),
-        started_at_unix_ms: id::millis_or_zero(record.started_at),
-        ended_at_unix_ms: id::millis_or_zero(record.ended_at),
-        reason: reason(record),
+        created_at_unix_ms: id::millis_to_proto(record.created_at),
+        started_at_unix_ms: id::optional_millis_to_proto(record.started_at),
+        ended_at_unix_ms: id::optional_millis_to_proto(record.ended_at),
+        reason: shown_reason(record),
         exit: record.exit.as_deref().map(exit_to_proto),
         created_by: record.created_by.to_string(),
         rev: record.rev,
         restarts: record.restarts,
-        // The part of a quota that the runner counts as, if its launch named no CPU or memory amount.
+        // `marks` holds extra facts that the cluster records about a runner. Its `share` is the CPU and memory that the runner is
+        // given if a quota applies and the launch requested no amount.
         share: Some(record.marks.share).filter(|share| *share != Default::default()).map(|share| {
             v1::Resources {
                 cpu_milli: share.cpu_milli.into(),
@@ -51,25 +60,32 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
                 ..Default::default()
             }
         }),
-        state_under_lost: if shown == ShownState::Lost { stored_state(record.state) as i32 } else { 0 },
-        // Here a fence is the host's means of killing all of the runner's processes.
-        fence_weak: record.fence == stratavore_model::host::Fence::Weak,
+        // The stored state, which is sent only while the runner is shown as lost.
+        state_under_lost: if runner_state == ShownState::Lost {
+            stored_state_to_proto(record.state) as i32
+        } else {
+            0
+        },
+        // In these two fields, `fence` means the host's mechanism for killing all of the runner's processes, such as a cgroup. A
+        // weak mechanism can miss some.
+        fence_weak: record.fence == stratavore_model::host::KillMechanism::Weak,
         fence: record.fence.as_str().to_owned(),
-        on_disconnect: on_disconnect(shown_policy(record)) as i32,
-        hold_ms: hold_ms(record, state),
+        on_disconnect: on_disconnect_to_proto(shown_disconnect_policy(record)) as i32,
+        hold_ms: shown_hold_ms(record, state),
         restart_attempts,
         restart_limit: restart_limit.unwrap_or_default(),
-        not_before_unix_ms: if retry.not_before.0 == 0 { 0 } else { id::millis(retry.not_before) },
-        last_start: retry.last.map(|last| start_to_proto(&last, state)),
-        earlier_starts: record.earlier.iter().map(|start| start_to_proto(start, state)).collect(),
+        not_before_unix_ms: if retry.not_before.0 == 0 { 0 } else { id::millis_to_proto(retry.not_before) },
+        last_start: retry.last.map(|last| past_start_to_proto(&last, state)),
+        earlier_starts: record.earlier.iter().map(|start| past_start_to_proto(start, state)).collect(),
     }
 }
 
-/// The size limit for the commands and environments in one page. gRPC clients accept 4 MiB per message by default.
+/// The size limit for the specs in one page of a runner listing. gRPC clients accept 4 MiB per message by default.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// Returns at most `size` runners with ids above `after`, and the id of the last one if more follow.
-pub(crate) fn page(
+/// Returns one page of at most `size` runners with ids above `after`. If more runners follow, it also returns the id of the
+/// page's last runner.
+pub(crate) fn page_to_proto(
     filter: &ResolvedFilter,
     state: &State,
     after: Option<RunnerId>,
@@ -86,9 +102,9 @@ pub(crate) fn page(
     (page.iter().map(|record| to_proto(record, state)).collect(), last)
 }
 
-/// Converts runners for a response that has no pages. Once their specs exceed 32 MiB in total, each further large one loses its arguments
-/// and environment.
-pub(crate) fn many<'a>(
+/// Converts runners for a response that has no pages. To limit its size, once the specs exceed 32 MiB in total, every further
+/// spec over 1 KiB is sent without its arguments and environment.
+pub(crate) fn list_to_proto<'a>(
     records: impl IntoIterator<Item = &'a RunnerRecord>,
     state: &State,
 ) -> Vec<v1::Runner> {
@@ -105,29 +121,31 @@ pub(crate) fn many<'a>(
     records.into_iter().map(convert).collect()
 }
 
-fn start_to_proto(start: &LastStart, state: &State) -> v1::LastStart {
+fn past_start_to_proto(start: &LastStart, state: &State) -> v1::LastStart {
     v1::LastStart {
-        epoch: Some(id::epoch(start.epoch)),
+        epoch: Some(id::epoch_to_proto(start.epoch)),
         host: state.host(start.host).map(|host| host.name.to_string()).unwrap_or_default(),
         exit: Some(exit_to_proto(&start.exit)),
     }
 }
 
 /// Returns the hold that was fixed at placement. Before placement, returns the requested hold or else the cluster's default.
-fn hold_ms(record: &RunnerRecord, state: &State) -> u64 {
+fn shown_hold_ms(record: &RunnerRecord, state: &State) -> u64 {
     let default = || state.cluster().map_or(0, |cluster| cluster.lease.hold_ms);
-    let specific = [record.hold_ms, record.spec.hold_ms].into_iter().find(|ms| *ms != 0);
-    specific.unwrap_or_else(default)
+    let runner_hold_ms = [record.hold_ms, record.spec.hold_ms].into_iter().find(|ms| *ms != 0);
+    runner_hold_ms.unwrap_or_else(default)
 }
 
-/// Returns the requested policy until the runner is placed, and then the one that its host can enforce (rule P11 in docs/protocol.md).
-/// Two temporary exceptions to the policy are not shown. One applies until the runner is known to have started (rule P10), and the other
-/// while the cluster has only one host (rule P13).
-fn shown_policy(record: &RunnerRecord) -> OnDisconnect {
+/// Returns the requested disconnect policy before placement, and afterwards the policy that the runner's host can enforce (rule
+/// P11 in docs/protocol.md).
+///
+/// There are two temporary exceptions, which users are not shown. Until the runner is known to have started, the host treats it
+/// as `stop` (rule P10). While the cluster has only one host, that host treats every runner as `keep` (rule P13).
+fn shown_disconnect_policy(record: &RunnerRecord) -> OnDisconnect {
     if record.host.is_some() { record.on_disconnect } else { record.spec.on_disconnect }
 }
 
-const fn on_disconnect(policy: OnDisconnect) -> v1::OnDisconnect {
+const fn on_disconnect_to_proto(policy: OnDisconnect) -> v1::OnDisconnect {
     match policy {
         OnDisconnect::Keep => v1::OnDisconnect::Keep,
         OnDisconnect::Stop => v1::OnDisconnect::Stop,
@@ -135,14 +153,14 @@ const fn on_disconnect(policy: OnDisconnect) -> v1::OnDisconnect {
 }
 
 /// Returns why the runner is lost if it is shown as lost, and otherwise the reason for its stored state.
-fn reason(record: &RunnerRecord) -> String {
+fn shown_reason(record: &RunnerRecord) -> String {
     match (record.shown_state(), record.lost) {
         (ShownState::Lost, Some(lost)) => lost.as_str().to_owned(),
         _ => record.reason.clone(),
     }
 }
 
-pub(crate) fn shown_state(state: ShownState) -> v1::RunnerState {
+pub(crate) fn shown_state_to_proto(state: ShownState) -> v1::RunnerState {
     match state {
         ShownState::Pending => v1::RunnerState::Pending,
         ShownState::Starting => v1::RunnerState::Starting,
@@ -155,31 +173,34 @@ pub(crate) fn shown_state(state: ShownState) -> v1::RunnerState {
     }
 }
 
-fn stored_state(state: RunnerState) -> v1::RunnerState {
-    shown_state(ShownState::from(state))
+fn stored_state_to_proto(state: RunnerState) -> v1::RunnerState {
+    shown_state_to_proto(ShownState::from(state))
 }
 
-/// Converts a request's filter. No filter selects all runners that have not ended.
+/// Converts a request's filter. If the request has no filter, the result selects all runners that have not ended.
 ///
 /// # Errors
 /// Returns `bad_argument` or `bad_name`, with the name of the field.
-pub fn filter_of(message: Option<v1::RunnerFilter>) -> Result<RunnerFilter, Rejected> {
+pub fn filter_from_proto(message: Option<v1::RunnerFilter>) -> Result<RunnerFilter, Rejected> {
     let message = message.unwrap_or_default();
     Ok(RunnerFilter {
         runners: message.runners,
         project: id::parse_optional("filter.project", &message.project)?,
-        states: shown_states(&message.states)?,
+        states: shown_states_from_proto(&message.states)?,
         include_ended: message.include_ended,
     })
 }
 
-fn shown_states(numbers: &[i32]) -> Result<Vec<ShownState>, Rejected> {
+fn shown_states_from_proto(numbers: &[i32]) -> Result<Vec<ShownState>, Rejected> {
     numbers
         .iter()
         .map(|number| {
-            ShownState::ALL.into_iter().find(|state| shown_state(*state) as i32 == *number).ok_or_else(|| {
-                Rejected::bad_argument("filter.states", format!("{number} is not a runner state"), "")
-            })
+            ShownState::ALL
+                .into_iter()
+                .find(|state| shown_state_to_proto(*state) as i32 == *number)
+                .ok_or_else(|| {
+                    Rejected::bad_argument("filter.states", format!("{number} is not a runner state"), "")
+                })
         })
         .collect()
 }
@@ -194,11 +215,13 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         cols: spec.cols,
         no_stdin: spec.no_stdin,
         priority: spec.priority,
+        // Whether all runners of the launch must be placed at the same time.
         together: spec.together,
-        // The reason given for a launch that is exempt from quotas and budgets; empty for an ordinary one.
+        // A *god* launch is exempt from quotas and budgets. The field holds the reason for that, and is empty in other launches.
         god: spec.god.clone(),
         constraints: spec.constraints.as_deref().map(constraints::to_proto),
         token_limit: spec.token_limit,
+        // The content of the project's settings file, `.stratavore.yaml`.
         file: spec.file.as_deref().map(project::file_to_proto),
         isolation: isolation::to_proto(spec.isolation),
         max_runtime_ms: spec.max_runtime_ms,
@@ -208,7 +231,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         memory_bytes: spec.memory_bytes,
         labels: spec.labels.clone(),
         host: spec.host.clone(),
-        on_disconnect: on_disconnect(spec.on_disconnect) as i32,
+        on_disconnect: on_disconnect_to_proto(spec.on_disconnect) as i32,
         hold_ms: spec.hold_ms,
         restart: match spec.restart {
             RestartPolicy::Never => v1::RestartPolicy::Never,
@@ -218,29 +241,35 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
     }
 }
 
-/// Returns a runner's environment: the variables from the project's file, the person's and the project's secrets, and the variables of
-/// the launch. Later entries override earlier ones. The result contains secrets, so it may be sent only to a host.
+/// Returns a runner's environment. It consists of the settings for Claude Code from the project's `.stratavore.yaml`, the
+/// person's and the project's secrets, and the variables of the launch. Later entries override earlier ones. The result contains
+/// secrets, so it must never be sent to anyone but a host.
 pub(crate) fn environment(
     state: &State,
     person: &Actor,
     project: &ProjectName,
     spec: &RunnerSpec,
 ) -> Vec<v1::EnvVar> {
-    let secrets = secret::variables(state, person, project).into_iter();
+    let secrets = secret::variables_for_runner(state, person, project).into_iter();
     let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == "claude");
-    let of_file = spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::variables);
-    of_file.chain(secrets.map(|(name, value)| v1::EnvVar { name, value })).chain(env_to_proto(spec)).collect()
+    let claude_settings =
+        spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::claude_env_vars);
+    claude_settings
+        .chain(secrets.map(|(name, value)| v1::EnvVar { name, value }))
+        .chain(env_to_proto(spec))
+        .collect()
 }
 
 fn env_to_proto(spec: &RunnerSpec) -> Vec<v1::EnvVar> {
     spec.env.iter().map(|(name, value)| v1::EnvVar { name: name.clone(), value: value.clone() }).collect()
 }
 
-/// Converts the spec of a launch. Only values that the model cannot represent are refused here; the state machine checks the limits.
+/// Converts the spec of a launch. Only values that the model cannot represent are refused here; the state machine checks the
+/// limits.
 ///
 /// # Errors
 /// Returns `bad_argument` for an unknown enum number.
-pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
+pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
     Ok(RunnerSpec {
         command: message.command,
         env: message.env.into_iter().map(|var| (var.name, var.value)).collect(),
@@ -252,46 +281,47 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
         priority: message.priority,
         together: message.together,
         god: message.god,
-        constraints: message.constraints.map(constraints::of).transpose()?,
+        constraints: message.constraints.map(constraints::from_proto).transpose()?,
         token_limit: message.token_limit,
+        // The runner that requested this launch, if any. A client cannot set it; the node fills it in later.
         parent: None,
         file: message
             .file
             .filter(|file| *file != v1::ProjectFile::default())
-            .map(project::file_of)
+            .map(project::project_file_from_proto)
             .map(Box::new),
-        isolation: isolation::of("spec.isolation", message.isolation)?.unwrap_or_default(),
+        isolation: isolation::from_proto("spec.isolation", message.isolation)?.unwrap_or_default(),
         max_runtime_ms: message.max_runtime_ms,
-        session: message.session.map(session::spec_of).transpose()?,
+        session: message.session.map(session::spec_from_proto).transpose()?,
         slots: message.slots,
         cpu_milli: message.cpu_milli,
         memory_bytes: message.memory_bytes,
         labels: message.labels,
         host: message.host,
-        on_disconnect: on_disconnect_of(message.on_disconnect)?,
+        on_disconnect: on_disconnect_from_proto(message.on_disconnect)?,
         hold_ms: message.hold_ms,
-        restart: restart_of(message.restart)?,
+        restart: restart_policy_from_proto(message.restart)?,
     })
 }
 
-fn on_disconnect_of(number: i32) -> Result<OnDisconnect, Rejected> {
+fn on_disconnect_from_proto(number: i32) -> Result<OnDisconnect, Rejected> {
     match v1::OnDisconnect::try_from(number) {
         Ok(v1::OnDisconnect::Unspecified | v1::OnDisconnect::Keep) => Ok(OnDisconnect::Keep),
         Ok(v1::OnDisconnect::Stop) => Ok(OnDisconnect::Stop),
-        Err(_) => Err(unknown_choice("spec.on_disconnect", number)),
+        Err(_) => Err(unknown_choice_error("spec.on_disconnect", number)),
     }
 }
 
-fn restart_of(number: i32) -> Result<RestartPolicy, Rejected> {
+fn restart_policy_from_proto(number: i32) -> Result<RestartPolicy, Rejected> {
     match v1::RestartPolicy::try_from(number) {
         Ok(v1::RestartPolicy::Unspecified | v1::RestartPolicy::Never) => Ok(RestartPolicy::Never),
         Ok(v1::RestartPolicy::OnFailure) => Ok(RestartPolicy::OnFailure),
         Ok(v1::RestartPolicy::Always) => Ok(RestartPolicy::Always),
-        Err(_) => Err(unknown_choice("spec.restart", number)),
+        Err(_) => Err(unknown_choice_error("spec.restart", number)),
     }
 }
 
-pub(super) fn unknown_choice(field: &str, number: i32) -> Rejected {
+pub(super) fn unknown_choice_error(field: &str, number: i32) -> Rejected {
     Rejected::bad_argument(
         field,
         format!("this node does not know the choice {number} for {field}"),
@@ -299,9 +329,11 @@ pub(super) fn unknown_choice(field: &str, number: i32) -> Rejected {
     )
 }
 
-/// Builds the request that starts a runner on a host. `host_epoch` identifies the host's current admission to the cluster, so that a host
-/// that was cut off and readmitted can ignore an outdated request (rule P10).
-pub(crate) fn start(
+/// Builds the request that starts a runner on a host.
+///
+/// `host_epoch` identifies one admission of the host to the cluster. A host is admitted again after a long loss of contact, for
+/// example. It ignores a request that carries the `host_epoch` of an earlier admission (rule P10).
+pub(crate) fn start_request(
     record: &RunnerRecord,
     state: &State,
     host_epoch: Epoch,
@@ -310,7 +342,10 @@ pub(crate) fn start(
     v1::RunnerStart {
         command: record.spec.command.clone(),
         env: environment(state, &record.created_by, &record.project, &record.spec),
-        secrets: secret::variables(state, &record.created_by, &record.project).into_keys().collect(),
+        // The names of the variables in `env` that are secrets.
+        secrets: secret::variables_for_runner(state, &record.created_by, &record.project)
+            .into_keys()
+            .collect(),
         session: record.spec.session.as_deref().map(session::spec_to_proto),
         workdir: record.spec.workdir.clone(),
         tty: record.spec.tty,
@@ -323,12 +358,13 @@ pub(crate) fn start(
         memory_bytes: record.spec.memory_bytes.max(record.marks.share.memory_bytes),
         project: record.project.to_string(),
         name: record.name.to_string(),
-        host_epoch: Some(id::epoch(host_epoch)),
+        host_epoch: Some(id::epoch_to_proto(host_epoch)),
         keep: record.on_disconnect == OnDisconnect::Keep,
         hold_ms: record.hold_ms,
         kill_grace_ms,
         priority: record.spec.priority,
-        created_at_unix_ms: id::millis(record.created_at),
+        created_at_unix_ms: id::millis_to_proto(record.created_at),
+        // Whether the runner's previous start was ended for lack of memory.
         after_lack_of_memory: stratavore_model::parking::follows_lack_of_memory(record),
     }
 }
@@ -343,12 +379,13 @@ fn exit_to_proto(exit: &Exit) -> v1::Exit {
         user_cpu_ms: exit.user_cpu_ms,
         system_cpu_ms: exit.system_cpu_ms,
         max_rss_bytes: exit.max_rss_bytes,
+        // The runner's processes that could not be killed.
         leftovers: exit.leftovers.clone(),
         detail: exit.detail.clone(),
     }
 }
 
-pub(crate) fn exit_of(message: v1::Exit) -> Exit {
+pub(crate) fn exit_from_proto(message: v1::Exit) -> Exit {
     Exit {
         code: message.code,
         signal: message.signal,
@@ -382,10 +419,11 @@ mod tests {
 
     #[test]
     fn every_shown_state_has_its_own_number() {
-        let numbers: Vec<i32> = ShownState::ALL.iter().map(|state| shown_state(*state) as i32).collect();
-        assert_eq!(shown_states(&numbers).unwrap().len(), ShownState::ALL.len());
-        assert!(shown_states(&[0]).is_err());
-        assert!(shown_states(&[99]).is_err());
+        let numbers: Vec<i32> =
+            ShownState::ALL.iter().map(|state| shown_state_to_proto(*state) as i32).collect();
+        assert_eq!(shown_states_from_proto(&numbers).unwrap().len(), ShownState::ALL.len());
+        assert!(shown_states_from_proto(&[0]).is_err());
+        assert!(shown_states_from_proto(&[99]).is_err());
     }
 
     #[test]
@@ -416,8 +454,8 @@ mod tests {
             isolation: v1::Isolation::User as i32,
             max_runtime_ms: 0,
         };
-        assert_eq!(spec_to_proto(&spec_of(message.clone()).unwrap()), message);
-        assert!(spec_of(v1::RunnerSpec { restart: 77, ..message }).is_err());
+        assert_eq!(spec_to_proto(&spec_from_proto(message.clone()).unwrap()), message);
+        assert!(spec_from_proto(v1::RunnerSpec { restart: 77, ..message }).is_err());
     }
 
     #[test]

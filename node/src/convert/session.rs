@@ -1,14 +1,19 @@
-//! Converts sessions, their specs and their summaries between API messages and the model. A session is a conversation with a coding
-//! agent that can outlast the runner (the process on a host) that currently runs it.
+//! Converts sessions, their specs (launch settings) and their summaries between the protobuf messages of the API and the types of
+//! `stratavore_model`. A session is a conversation with a coding agent. It can outlast its runner, the process that currently
+//! runs it on a host. A *summary* is the host's latest report about a session.
 
-use stratavore_model::session::{self, Origin, Point, Summary, Workspace};
+use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::{Rejected, SessionRecord, SessionSpec, State};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
 use crate::convert::{id, runner};
 
-/// Generates the conversions of a summary in both directions, since the listed fields have the same names.
+/// Generates the functions that convert a summary from and to its API message. The listed fields have the same name in both
+/// types.
+///
+/// The flag `has_side_data`, named `apart` in the API, is true if the cluster also stores work that is no longer part of the
+/// session. For example, when a user resets the session's files to an earlier point, the replaced files are kept.
 macro_rules! summary {
     ($($field:ident),*) => {
         pub(crate) fn summary_of(message: v1::SessionSummary) -> Summary {
@@ -27,25 +32,30 @@ summary! {
     left_out, tree, port, problem, closed, attached, task
 }
 
-/// Converts a session to its API message. Its state is `found` if it exists only in the session store and not in the replicated state.
+/// Converts a session to its API message. A session can be missing from the cluster's replicated state and known only from its
+/// stored data. The message then gives its state as "found".
 pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
-    let live_runner = record.owner(state);
-    // Without a live runner, show the host on which the session last ran.
-    let host = live_runner.and_then(|live| live.host).or_else(|| record.resume_point.map(|point| point.host));
+    let owning_runner = record.owning_runner(state);
+    // If no runner has the session now, show the host on which it last ran.
+    let host =
+        owning_runner.and_then(|runner| runner.host).or_else(|| record.resume_point.map(|point| point.host));
     v1::Session {
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),
         state: state.session(record.id).map_or("found", |_| record.shown_state(state)).into(),
         runner: record.runner.map(|id| id.to_string()).unwrap_or_default(),
-        live: live_runner.is_some(),
+        live: owning_runner.is_some(),
         host: host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
         created_by: record.created_by.to_string(),
         spec: Some(runner::spec_to_proto(&record.spec)),
         summary: Some(summary_to_proto(Summary { detail: record.detail(state), ..record.summary.clone() })),
-        created_at_unix_ms: id::millis(record.created_at),
-        active_at_unix_ms: id::millis(record.active_at),
+        created_at_unix_ms: id::millis_to_proto(record.created_at),
+        active_at_unix_ms: id::millis_to_proto(record.active_at),
+        // Only search results have an excerpt: the text that matched.
         excerpt: String::new(),
+        // One session can start another. `parent_runner` is the runner that started this one, and `ancestors` lists the
+        // sessions above it, nearest first.
         parent_runner: record
             .spec
             .parent
@@ -63,6 +73,8 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         Workspace::Worktree => v1::Workspace::Worktree,
         Workspace::Scratch => v1::Workspace::Scratch,
     };
+    // The origin is the stored data that a new session is copied from, and `scope` is the name of that data. The copy stops at
+    // the position `end`. If `turn` is set, the conversation is copied only up to that turn (a message and its answer).
     let origin =
         |Origin { scope, end, turn }| v1::SessionOrigin { scope, epoch: end.epoch, offset: end.offset, turn };
     v1::SessionSpec {
@@ -70,7 +82,9 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         agent: spec.agent.clone(),
         chat: spec.chat,
         workspace: workspace.into(),
-        program: spec.needs.strip_prefix(session::PROGRAM_FEATURE).unwrap_or_default().into(),
+        // `needs` names the feature that a host must offer. It can name a particular coding agent's program.
+        program: spec.needs.strip_prefix(session::PROGRAM_FEATURE_PREFIX).unwrap_or_default().into(),
+        // The name under which the user's personal settings for the coding agent are stored.
         home: spec.home.clone(),
         message: spec.message.clone(),
         origin: spec.origin.clone().map(origin),
@@ -78,31 +92,31 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
 }
 
 /// Converts a spec from its API message. A spec with an id resumes that session; one without gets a new id.
-pub(crate) fn spec_of(message: v1::SessionSpec) -> Result<Box<SessionSpec>, Rejected> {
-    let workspace = match message.workspace() {
+pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>, Rejected> {
+    let workspace = match spec.workspace() {
         v1::Workspace::Unspecified => Workspace::Auto,
         v1::Workspace::Path => Workspace::Path,
         v1::Workspace::Worktree => Workspace::Worktree,
         v1::Workspace::Scratch => Workspace::Scratch,
     };
-    let v1::SessionSpec { id, agent, chat, program, home, message, origin, .. } = message;
+    let v1::SessionSpec { id, agent, chat, program, home, message, origin, .. } = spec;
     let resumes = !id.is_empty();
-    let id = if resumes { id_of(&id)? } else { Uuid::new_v4() };
-    // The feature that a host must offer to run this session.
+    let id = if resumes { parse_session_id(&id)? } else { Uuid::new_v4() };
+    // `needs` names the feature that a host must offer: support for sessions in general, or for this particular program.
     let needs = if program.is_empty() {
-        session::FEATURE.into()
+        session::SESSIONS_FEATURE.into()
     } else {
-        [session::PROGRAM_FEATURE, &program].concat()
+        [session::PROGRAM_FEATURE_PREFIX, &program].concat()
     };
     let origin = origin.map(|v1::SessionOrigin { scope, epoch, offset, turn }| Origin {
         scope,
-        end: Point { epoch, offset },
+        end: JournalPosition { epoch, offset },
         turn,
     });
     Ok(Box::new(SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin }))
 }
 
 /// Parses a session id. Text that is not an id is reported as an unknown session.
-pub(crate) fn id_of(text: &str) -> Result<Uuid, Rejected> {
+pub(crate) fn parse_session_id(text: &str) -> Result<Uuid, Rejected> {
     text.parse().map_err(|_| session::not_found(text))
 }

@@ -12,16 +12,17 @@ pub(crate) fn to_proto(record: &TokenRecord, now: Millis) -> v1::TokenInfo {
     v1::TokenInfo {
         id: record.id.to_string(),
         role: role_to_proto(record.role) as i32,
-        created_at_unix_ms: id::millis(record.created_at),
-        expires_at_unix_ms: id::millis(record.expires_at),
-        state: record.shown_state(now).to_owned(),
+        created_at_unix_ms: id::millis_to_proto(record.created_at),
+        expires_at_unix_ms: id::millis_to_proto(record.expires_at),
+        state: record.state_name(now).to_owned(),
         created_by: record.created_by.to_string(),
         used_by: match &record.state {
             TokenState::Used { identity, .. } => identity.to_string(),
             TokenState::Unused | TokenState::Revoked { .. } => String::new(),
         },
         labels: record.labels.clone(),
-        // `role` is the kind of identity that the token admits. `roles` are the rights of a user who joins with it; the default is admin.
+        // Unlike `role`, which says whether the token admits a node, a host or a user, `roles` are the rights of a user who joins
+        // with the token. The default is admin.
         roles: (record.role == Role::User)
             .then(|| user::roles_to_proto(record.roles.as_deref().unwrap_or(&ADMIN))),
     }
@@ -38,8 +39,9 @@ const fn role_to_proto(role: Role) -> v1::Role {
 /// Converts the number of a `v1::Role` to the kind of identity that a join token admits.
 ///
 /// # Errors
-/// Returns `bad_argument` if the role is missing, unknown, or not that of a join token.
-pub(crate) fn role_of(number: i32) -> Result<Role, Rejected> {
+/// Returns `bad_argument` if the role is missing, unknown or `Api`. Requests for API tokens are handled before this function is
+/// called, so `api` is a valid choice for the user, and the error message lists it.
+pub(crate) fn role_from_proto(number: i32) -> Result<Role, Rejected> {
     match v1::Role::try_from(number) {
         Ok(v1::Role::Node) => Ok(Role::Node),
         Ok(v1::Role::Host) => Ok(Role::Host),

@@ -1,5 +1,6 @@
-//! Handles the gRPC calls that a runner makes without a login. The runner sends them to its host's agent, which forwards them to a node
-//! and states which runner made them. A runner can reach only the methods that [`dispatch`] lists.
+//! Handles gRPC calls from runners, the commands that the cluster runs on its hosts. A runner has no credentials for the API.
+//! It sends its calls to the host agent (the daemon on its host), which forwards them to a node and states which runner made
+//! them. A runner can reach only the methods that [`dispatch`] lists.
 
 use prost::Message;
 use stratavore_model::{HostId, Rejected};
@@ -8,11 +9,12 @@ use tonic::Status;
 
 use crate::api::Api;
 use crate::api::error::ApiError;
-use crate::api::for_runner::needs_login;
+use crate::api::runner_calls::not_allowed_for_runner;
 use crate::convert::id;
 
-/// Executes a call that the agent of `host` has forwarded. The gRPC status is returned as trailers, in text form.
-pub(crate) async fn answer(api: &Api, host: HostId, call: RunnerCall) -> RunnerAnswer {
+/// Executes a call that the host agent of `host` has forwarded. The answer carries the gRPC status as HTTP trailers, which are
+/// pairs of name and value strings.
+pub(crate) async fn handle_call(api: &Api, host: HostId, call: RunnerCall) -> RunnerAnswer {
     let (response, status) = match Box::pin(dispatch(api, host, call)).await {
         Ok(response) => (Some(response.into()), Status::ok("")),
         Err(error) => (None, error.into()),
@@ -26,25 +28,26 @@ pub(crate) async fn answer(api: &Api, host: HostId, call: RunnerCall) -> RunnerA
 
 async fn dispatch(api: &Api, host: HostId, call: RunnerCall) -> Result<Vec<u8>, ApiError> {
     // The epoch says which start of the runner is calling.
-    let caller =
-        api.authenticate_runner(host, &call.runner, id::epoch_of(call.epoch.unwrap_or_default())).await?;
-    let unreadable = |error: prost::DecodeError| {
+    let caller = api
+        .authenticate_runner(host, &call.runner, id::epoch_from_proto(call.epoch.unwrap_or_default()))
+        .await?;
+    let to_bad_argument = |error: prost::DecodeError| {
         Rejected::bad_argument("request", error.to_string(), "update stratavore on the host")
     };
     macro_rules! call_api {
         ($function:ident) => {{
-            let request = Message::decode(call.request).map_err(unreadable)?;
+            let request = Message::decode(call.request).map_err(to_bad_argument)?;
             Ok(Box::pin(api.$function(caller, request)).await?.encode_to_vec())
         }};
     }
     match call.path.strip_prefix("/stratavore.v1.").unwrap_or_default() {
-        "ProjectService/ListProjects" => call_api!(list_projects_for),
-        "RunnerService/LaunchRunners" => call_api!(launch_runners_for),
-        "RunnerService/KillRunners" => call_api!(kill_runners_for),
-        "SessionService/ListSessions" => call_api!(list_sessions_for),
-        "SessionService/GetSession" => call_api!(get_session_for),
-        "SessionService/UseStore" => call_api!(use_store_for),
-        "TerminalService/SendInput" => call_api!(send_input_for),
-        other => Err(needs_login(&format!("call {}", other.escape_debug())).into()),
+        "ProjectService/ListProjects" => call_api!(list_projects_as_runner),
+        "RunnerService/LaunchRunners" => call_api!(launch_runners_as_runner),
+        "RunnerService/KillRunners" => call_api!(kill_runners_as_runner),
+        "SessionService/ListSessions" => call_api!(list_sessions_as_runner),
+        "SessionService/GetSession" => call_api!(get_session_as_runner),
+        "SessionService/UseStore" => call_api!(use_store_as_runner),
+        "TerminalService/SendInput" => call_api!(send_input_as_runner),
+        other => Err(not_allowed_for_runner(&format!("call {}", other.escape_debug())).into()),
     }
 }

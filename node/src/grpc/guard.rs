@@ -1,5 +1,5 @@
-//! Middleware in front of every gRPC service of the API port. It refuses callers that may not use the API at all, and adds an explanation
-//! to the error for an unknown method.
+//! Middleware in front of every gRPC service of the node's public API. It refuses callers that are not allowed to use the API at
+//! all, and adds an explanation to the error for an unknown method.
 
 use std::task::{Context, Poll};
 
@@ -54,8 +54,9 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        // `may_probe` is the weakest permission. A host lacks even that.
-        if let Err(error) = caller(request.extensions()).and_then(Peer::may_probe) {
+        // Only users and nodes are allowed to use this API. Hosts (the machines that run users' commands) also have certificates,
+        // and are refused here. The permission for a particular method is checked later.
+        if let Err(error) = caller(request.extensions()).and_then(Peer::check_api_access) {
             return Box::pin(std::future::ready(Ok(Status::from(error).into_http())));
         }
         let uri = request.uri().clone();
@@ -63,26 +64,28 @@ where
         Box::pin(async move {
             let response = response.await?;
             let is_unknown = is_unknown_method(&response);
-            Ok(if is_unknown { no_method_status(uri.path()).into_http() } else { response })
+            Ok(if is_unknown { unknown_method_status(uri.path()).into_http() } else { response })
         })
     }
 }
 
-/// Whether this is tonic's response for an unknown method, which has a code but no message. The API's own errors always have a message.
+/// Whether this is tonic's response for an unknown method, which has a code but no message. The API's own errors always
+/// have a message.
 fn is_unknown_method(response: &http::Response<Body>) -> bool {
     let header = |name: &str| response.headers().get(name);
     let code = header("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok());
     code.is_some_and(|code| Code::from_i32(code) == Code::Unimplemented) && header("grpc-message").is_none()
 }
 
-fn no_method_status(path: &str) -> Status {
-    ApiError::NoMethod(format!("{} is not a method of this node", path.escape_debug())).into()
+fn unknown_method_status(path: &str) -> Status {
+    ApiError::UnknownMethod(format!("{} is not a method of this node", path.escape_debug())).into()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Builds a request whose connection has the identity `actor`, or no identity.
     fn request(path: &str, actor: Option<&str>) -> http::Request<Body> {
         let peer = actor.map(|actor| Peer { actor: actor.parse().unwrap(), spki: [0; 32] });
         let mut request = http::Request::new(Body::empty());
@@ -92,7 +95,7 @@ mod tests {
     }
 
     /// Sends the request through the guard to a server without any methods, and returns the status code and message.
-    async fn refusal(request: http::Request<Body>) -> (Code, String) {
+    async fn send_through_guard(request: http::Request<Body>) -> (Code, String) {
         let services = tonic::service::Routes::builder().routes().prepare();
         let response = GuardLayer.layer(services).call(request).await.unwrap();
         let status = Status::from_header_map(response.headers()).unwrap();
@@ -100,16 +103,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn anonymous_callers_hosts_and_unknown_methods_get_an_explanation() {
+    async fn errors_are_explained_for_an_anonymous_caller_a_host_and_an_unknown_method() {
         let path = "/stratavore.v1.RunnerService/Nope";
-        let (code, message) = refusal(request(path, None)).await;
+        let (code, message) = send_through_guard(request(path, None)).await;
         assert!(code == Code::Unauthenticated && message.contains("no identity"), "{code} {message}");
-        let (code, message) = refusal(request(path, Some("host/0123456789"))).await;
+        let (code, message) = send_through_guard(request(path, Some("host/0123456789"))).await;
         assert!(
             code == Code::PermissionDenied && message.contains("may not use the API"),
             "{code} {message}"
         );
-        let (code, message) = refusal(request(path, Some("user/alice"))).await;
+        let (code, message) = send_through_guard(request(path, Some("user/alice"))).await;
         assert!(code == Code::Unimplemented && message.contains("Nope is not a method"), "{code} {message}");
     }
 }

@@ -1,5 +1,5 @@
-//! The gRPC servers of a node's three TLS ports, each with its own HTTP/2 limits: the API port, the Raft port for other nodes, and the
-//! join port, where new members exchange a token for a certificate.
+//! The gRPC servers on a node's three TLS ports. The *API port* serves clients, and the *Raft port* serves other nodes. On the
+//! *join port*, a new node, host or user exchanges a secret join token for a certificate.
 
 pub(crate) mod from_runner;
 mod guard;
@@ -21,27 +21,29 @@ use tonic::{Request, Status};
 
 use self::guard::GuardLayer;
 pub(crate) use self::guard::caller;
-use self::not_grpc::NotGrpc;
+use self::not_grpc::GrpcOrRest;
 pub(crate) use self::services::routes;
-use crate::identity::join::{self, Join};
+use crate::identity::join::{self, JoinHandler};
 use crate::listen::accept::Incoming;
 use crate::listen::stream::ConnectionInfo;
 use crate::web::Web;
 
-/// The most concurrent calls on one connection. Further calls wait in the client.
+/// The most concurrent calls on one connection. Each call is one HTTP/2 stream. Further calls wait in the client.
 pub(crate) const STREAMS_MAX: u32 = 256;
-/// The most concurrent calls on the join port, whose clients are not authenticated and need only one call.
+/// The same limit for the join port, whose clients are not authenticated and need only one call.
 const JOIN_STREAMS_MAX: u32 = 2;
 /// The size limit for the headers of one call. Normal headers take less than 1 KiB, and the details of an error less than 12 KiB.
 pub(crate) const HEADERS_BYTES_MAX: u32 = 16 * 1024;
 /// The time between HTTP/2 pings. With [`KEEPALIVE_TIMEOUT`], this detects a dead client within half a minute.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many streams a client may open and reset at once before its connection is closed. This limits the "rapid reset" attack on HTTP/2.
+/// The most streams that a client can have reset before the server has accepted them. Beyond that, the connection is closed. This
+/// is a defence against the "rapid reset" attack on HTTP/2.
 pub(crate) const RESETS_PENDING_MAX: usize = 64;
 
-/// A server with the HTTP/2 limits that all three ports share. `streams_max` limits the concurrent calls on one connection.
-fn builder(streams_max: u32) -> Server {
+/// Returns a server builder with the HTTP/2 limits that all three ports share. `streams_max` limits the concurrent calls on one
+/// connection.
+fn server_builder(streams_max: u32) -> Server {
     Server::builder()
         .max_concurrent_streams(streams_max)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
@@ -49,27 +51,32 @@ fn builder(streams_max: u32) -> Server {
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .http2_max_pending_accept_reset_streams(Some(RESETS_PENDING_MAX))
         .initial_stream_window_size(window::STREAM_BYTES)
-        .initial_connection_window_size(window::of_connection(streams_max))
+        .initial_connection_window_size(window::connection_bytes(streams_max))
 }
 
-/// Serves the API port for clients with a certificate. The layer [`NotGrpc`] passes requests that are not gRPC to `web`.
-pub(crate) async fn api(
+/// Serves those connections to the API port whose client has presented a certificate. The layer [`GrpcOrRest`] passes REST requests
+/// to the web server `web`. [`GuardLayer`] refuses callers that are not allowed to use the API at all.
+pub(crate) async fn serve_api(
     routes: Routes,
     web: Web,
     incoming: Incoming,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    builder(STREAMS_MAX)
-        .layer(tower::layer::layer_fn(move |grpc| NotGrpc { grpc, web: web.clone() }))
+    server_builder(STREAMS_MAX)
+        .layer(tower::layer::layer_fn(move |grpc| GrpcOrRest { grpc, web: web.clone() }))
         .layer(GuardLayer)
         .add_routes(routes)
         .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop.cancelled_owned())
         .await
 }
 
-/// Serves the Raft port. Its listener admits only nodes.
-pub(crate) async fn raft(routes: Routes, incoming: Incoming, stop: CancellationToken) -> Result<(), Error> {
-    builder(STREAMS_MAX)
+/// Serves the Raft port. The listener accepts connections only from nodes.
+pub(crate) async fn serve_raft(
+    routes: Routes,
+    incoming: Incoming,
+    stop: CancellationToken,
+) -> Result<(), Error> {
+    server_builder(STREAMS_MAX)
         .layer(InterceptorLayer::new(add_calling_node))
         .add_routes(routes)
         .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop.cancelled_owned())
@@ -89,9 +96,13 @@ fn add_calling_node(mut request: Request<()>) -> Result<Request<()>, Status> {
 }
 
 /// Serves the join port, which has a single method with a small request.
-pub(crate) async fn join(join: Join, incoming: Incoming, stop: CancellationToken) -> Result<(), Error> {
+pub(crate) async fn serve_join(
+    join: JoinHandler,
+    incoming: Incoming,
+    stop: CancellationToken,
+) -> Result<(), Error> {
     let service = JoinServiceServer::new(join).max_decoding_message_size(join::REQUEST_BYTES_MAX);
-    builder(JOIN_STREAMS_MAX)
+    server_builder(JOIN_STREAMS_MAX)
         .timeout(join::CALL_TIMEOUT)
         .add_service(service)
         .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop.cancelled_owned())

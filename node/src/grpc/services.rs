@@ -1,5 +1,5 @@
-//! Implements the API's gRPC services. Each method passes its request to the function of [`Api`] with the same name. The list of methods
-//! is generated from the .proto files, so a new method needs no change here.
+//! Implements the API's gRPC services. Each gRPC method passes its request to the [`Api`] method of the same name. The list of
+//! methods is generated from the .proto files, so a new method needs no change here.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::{Api, REQUEST_BYTES_MAX, ResponseStream};
 use crate::grpc::guard::caller;
-use crate::peer::service::Peers;
+use crate::peer::service::PeerServiceImpl;
 
 /// Wraps [`Api`] to implement the generated gRPC service traits.
 #[derive(Clone)]
-struct Grpc(Arc<Api>);
+struct GrpcApi(Arc<Api>);
 
 /// A stream of responses whose errors are converted to gRPC statuses.
 struct GrpcStream<T>(ResponseStream<T>);
@@ -30,7 +30,7 @@ impl<T> Stream for GrpcStream<T> {
     }
 }
 
-/// Implements every service for [`Grpc`], and generates `SERVICES` and `add_services`.
+/// Implements every service for [`GrpcApi`], and generates `SERVICES` and `add_services`.
 macro_rules! services {
     ($($module:ident::$service:ident in $server:ident
         unary { $($method:ident($request:ident) -> $response:ident,)* }
@@ -38,33 +38,33 @@ macro_rules! services {
         duplex { $($duplex_method:ident($duplex_request:ident) -> $duplex_response:ident as $duplex:ident,)* }
     )*) => {
         $(#[tonic::async_trait]
-        impl v1::$module::$service for Grpc {
+        impl v1::$module::$service for GrpcApi {
             $(async fn $method(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                let who = self.0.authorize(caller(request.extensions())?, stringify!($method)).await?;
-                Ok(Response::new(self.0.$method(who, request.into_inner()).await?))
+                let actor = self.0.authorize(caller(request.extensions())?, stringify!($method)).await?;
+                Ok(Response::new(self.0.$method(actor, request.into_inner()).await?))
             })*
 
             $(type $stream = GrpcStream<v1::$item>;
 
             async fn $streaming_method(&self, request: Request<v1::$streaming_request>) -> Result<Response<Self::$stream>, Status> {
-                let who = self.0.authorize(caller(request.extensions())?, stringify!($streaming_method)).await?;
-                Ok(Response::new(GrpcStream(self.0.$streaming_method(who, request.into_inner()).await?)))
+                let actor = self.0.authorize(caller(request.extensions())?, stringify!($streaming_method)).await?;
+                Ok(Response::new(GrpcStream(self.0.$streaming_method(actor, request.into_inner()).await?)))
             })*
 
             $(type $duplex = GrpcStream<v1::$duplex_response>;
 
             async fn $duplex_method(&self, request: Request<Streaming<v1::$duplex_request>>) -> Result<Response<Self::$duplex>, Status> {
-                let who = self.0.authorize(caller(request.extensions())?, stringify!($duplex_method)).await?;
+                let actor = self.0.authorize(caller(request.extensions())?, stringify!($duplex_method)).await?;
                 // End the request stream at its first error, such as a broken connection.
                 let requests = request.into_inner().map_while(Result::ok);
-                Ok(Response::new(GrpcStream(self.0.$duplex_method(who, requests).await?)))
+                Ok(Response::new(GrpcStream(self.0.$duplex_method(actor, requests).await?)))
             })*
         })*
 
         /// The service names for which `grpc.health.v1` reports a status.
         const SERVICES: &[&str] = &[$(v1::$module::SERVICE_NAME,)*];
 
-        fn add_services(routes: &mut RoutesBuilder, api: &Grpc) {
+        fn add_services(routes: &mut RoutesBuilder, api: &GrpcApi) {
             $(routes.add_service(v1::$module::$server::new(api.clone()).max_decoding_message_size(REQUEST_BYTES_MAX));)*
         }
     };
@@ -73,14 +73,15 @@ macro_rules! services {
 // Invokes the macro above with the generated list of services and their methods.
 stratavore_proto::api_services!(services);
 
-/// Builds all services of the API port, including those for other nodes, health checks and reflection.
-pub(crate) async fn routes(api: Arc<Api>, peers: Peers) -> Routes {
+/// Builds all services of the API port: the API itself, the service that other nodes call, health checks and reflection.
+pub(crate) async fn routes(api: Arc<Api>, peer_service: PeerServiceImpl) -> Routes {
     let mut routes = Routes::builder();
-    // The session code serves the API calls that runners make, so it needs a reference back to the API.
+    // The programs that the cluster runs for its users, such as coding agents, can call the API too. `api.sessions` receives
+    // those calls and passes them on to `api`, so it needs a reference back to `api`.
     api.sessions.api.get_or_init(|| Arc::downgrade(&api));
-    add_services(&mut routes, &Grpc(api));
+    add_services(&mut routes, &GrpcApi(api));
     routes.add_service(
-        PeerServiceServer::new(peers).max_decoding_message_size(crate::sessions::MESSAGE_BYTES_MAX),
+        PeerServiceServer::new(peer_service).max_decoding_message_size(crate::sessions::MESSAGE_BYTES_MAX),
     );
     let (reporter, health) = tonic_health::server::health_reporter();
     // The empty name stands for the server as a whole.
@@ -89,13 +90,13 @@ pub(crate) async fn routes(api: Arc<Api>, peers: Peers) -> Routes {
         reporter.set_service_status(service, tonic_health::ServingStatus::Serving).await;
     }
     routes.add_service(health);
-    let reflection = || {
+    let reflection_builder = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(stratavore_proto::DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    // Old clients (grpcurl 1.8) know v1alpha only.
-    match (reflection().build_v1(), reflection().build_v1alpha()) {
+    // Serve both versions of the reflection protocol, because old clients such as grpcurl 1.8 support only v1alpha.
+    match (reflection_builder().build_v1(), reflection_builder().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => {
             routes.add_service(v1);
             routes.add_service(v1alpha);

@@ -1,5 +1,5 @@
-//! Converts API errors to gRPC statuses and back; no other file does that. Each status carries `google.rpc` details: an `ErrorInfo` with
-//! a stable reason for programs, and a suggested next step for people.
+//! Converts API errors to gRPC statuses and back. This is the only place for that conversion. Each status carries `google.rpc`
+//! details: an `ErrorInfo` whose `reason` is a stable code that programs can match on, and a suggested next step for people.
 
 use std::collections::HashMap;
 
@@ -17,8 +17,8 @@ const NEXT_STEP: &str = "next_step";
 /// The key in `ErrorInfo.metadata` for the name of the request field that is wrong.
 const FIELD: &str = "field";
 
-/// The length limit for each text. A status travels in HTTP/2 headers, which are limited to 16 KiB, and would be lost entirely if it were
-/// larger.
+/// The length limit for the message and for the next step. A status travels in HTTP/2 headers, and is lost entirely if these
+/// exceed 16 KiB.
 const TEXT_CHARS_MAX: usize = 1024;
 
 /// The gRPC code for each kind of error.
@@ -40,25 +40,29 @@ const CODES: [(Kind, Code); 13] = [
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
-        let Refusal { kind, reason, message, next, field, cluster_time } = error.into();
-        let code = CODES.iter().find(|(known, _)| *known == kind).map_or(Code::Unknown, |(_, code)| *code);
+        let Refusal { kind, reason, message, next: next_step, field, cluster_time } = error.into();
+        let code = CODES
+            .iter()
+            .find(|(listed_kind, _)| *listed_kind == kind)
+            .map_or(Code::Unknown, |(_, code)| *code);
         let mut metadata = HashMap::new();
-        metadata.insert(NEXT_STEP.to_owned(), clipped(&next));
+        metadata.insert(NEXT_STEP.to_owned(), truncate(&next_step));
         metadata.insert(FIELD.to_owned(), field);
-        // A request id contains a time. With the cluster's time, a client whose clock is wrong can make a valid one.
+        // A request id contains a timestamp, and is refused if the timestamp is too far from the cluster's time. Sending the
+        // cluster's time lets a client with a wrong clock create a valid id.
         if let Some(now) = cluster_time {
             metadata.insert(stratavore_proto::CLUSTER_TIME.to_owned(), now.0.to_string());
         }
         let mut details = ErrorDetails::with_error_info(reason, DOMAIN, metadata);
-        if !next.is_empty() {
-            details.set_help(vec![tonic_types::HelpLink::new(clipped(&next), "")]);
+        if !next_step.is_empty() {
+            details.set_help(vec![tonic_types::HelpLink::new(truncate(&next_step), "")]);
         }
-        Self::with_error_details(code, clipped(&message), details)
+        Self::with_error_details(code, truncate(&message), details)
     }
 }
 
 /// Converts the status that another node returned for a forwarded call, so that the original caller gets the same error.
-pub(crate) fn relayed(status: Status) -> ApiError {
+pub(crate) fn to_api_error(status: Status) -> ApiError {
     let info = status.get_details_error_info();
     let (reason, mut metadata) = info.map_or_else(Default::default, |info| (info.reason, info.metadata));
     let kind =
@@ -74,13 +78,13 @@ pub(crate) fn relayed(status: Status) -> ApiError {
     }))
 }
 
-fn clipped(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
 /// Converts the state machine's rejection of a command to the status that the caller receives.
 #[must_use]
-pub fn refused(rejected: Rejected) -> Status {
+pub fn status_for_rejection(rejected: Rejected) -> Status {
     ApiError::from(rejected).into()
 }
 
@@ -93,7 +97,7 @@ mod tests {
     #[test]
     fn every_reason_arrives_as_error_info_with_its_next_step() {
         for reason in Reason::ALL {
-            let rejected = Rejected::new(*reason, "what happened", "what to do").field("name");
+            let rejected = Rejected::new(*reason, "what happened", "what to do").with_field("name");
             let status = Status::from(ApiError::from(rejected));
             let info = status.get_details_error_info().unwrap();
             assert_eq!(info.reason, reason.as_str());
@@ -102,10 +106,10 @@ mod tests {
             assert_eq!(info.metadata["field"], "name");
             assert_eq!(status.message(), "what happened");
             assert_ne!(status.code(), Code::Unknown);
-            let again = Status::from(relayed(status.clone()));
-            let relayed_info = again.get_details_error_info().unwrap();
+            let relayed_status = Status::from(to_api_error(status.clone()));
+            let relayed_info = relayed_status.get_details_error_info().unwrap();
             assert_eq!((relayed_info.reason, relayed_info.metadata), (info.reason, info.metadata));
-            assert_eq!((again.code(), again.message()), (status.code(), status.message()));
+            assert_eq!((relayed_status.code(), relayed_status.message()), (status.code(), status.message()));
         }
     }
 

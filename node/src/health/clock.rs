@@ -1,9 +1,9 @@
-//! Chooses the timestamps that this node gives Raft entries while it leads (rule P4 in docs/protocol.md).
-//! Every node polls the voters' wall clocks, so that a new leader already knows whether its own is *off*,
-//! that is, far from their median.
+//! Chooses the timestamps of Raft entries while this node is the leader (rule P4 in docs/protocol.md). A wall clock is *off* if
+//! it is far from the median of the Raft voters' clocks. Every node polls the voters' clocks, so that a new leader already
+//! knows whether its clock is off.
 //!
-//! A leader whose clock is off transfers leadership, and uses the median until another node takes over. No
-//! safety guarantee depends on these timestamps.
+//! A leader whose clock is off transfers leadership, and uses the median until another node takes over. The timestamps advance
+//! the *cluster's time*, which is part of the replicated state. No safety guarantee depends on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -23,7 +23,7 @@ use crate::health::notes::NodeNotes;
 use crate::peer::channels::Channels;
 
 /// A clock is off if it differs from the voters' median by more than this.
-pub(crate) const OFF_MS: u64 = 5_000;
+pub(crate) const SKEW_TOLERANCE_MS: u64 = 5_000;
 
 /// The fewest clocks from which a median is computed.
 const SAMPLES_MIN: usize = 3;
@@ -48,20 +48,20 @@ struct ClockSample {
     at: Instant,
 }
 
-/// The latest samples of the voters' clocks. This type does no I/O and reads no clock; callers pass this
-/// node's wall clock as `own` and its monotonic clock as `now`.
+/// The latest samples of the voters' clocks. This type does no I/O and reads no clock. Callers pass this node's wall-clock time
+/// as `own_wall`, and its monotonic time as `now`.
 #[derive(Debug)]
-pub struct Clocks {
-    me: NodeId,
+pub struct VoterClocks {
+    own_id: NodeId,
     voters: BTreeSet<NodeId>,
     samples: BTreeMap<NodeId, ClockSample>,
 }
 
-impl Clocks {
-    /// For the node `me`, before it knows any other.
+impl VoterClocks {
+    /// Starts without any voters or samples. `own_id` is this node's id.
     #[must_use]
-    pub const fn new(me: NodeId) -> Self {
-        Self { me, voters: BTreeSet::new(), samples: BTreeMap::new() }
+    pub const fn new(own_id: NodeId) -> Self {
+        Self { own_id, voters: BTreeSet::new(), samples: BTreeMap::new() }
     }
 
     /// Records that the clock of `node` showed `wall` at `at`.
@@ -76,23 +76,24 @@ impl Clocks {
     }
 
     /// Estimates what each voter's clock shows now, for the voters that have a valid sample.
-    fn estimates(&self, own: Millis, now: Instant) -> Vec<(NodeId, Millis)> {
+    fn estimate_clocks(&self, own_wall: Millis, now: Instant) -> Vec<(NodeId, Millis)> {
         let estimate = |voter: &NodeId| {
-            if *voter == self.me {
-                return Some((*voter, own));
+            if *voter == self.own_id {
+                return Some((*voter, own_wall));
             }
             let sample = self.samples.get(voter)?;
-            let since = now.saturating_duration_since(sample.at);
-            let passed = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-            (since < SAMPLE_LIFETIME).then(|| (*voter, Millis(sample.wall.0.saturating_add(passed))))
+            let age = now.saturating_duration_since(sample.at);
+            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+            (age < SAMPLE_LIFETIME).then(|| (*voter, Millis(sample.wall.0.saturating_add(age_ms))))
         };
         self.voters.iter().filter_map(estimate).collect()
     }
 
-    /// The median of the voters' clocks, if at least three are known. Of two middle values it takes the
-    /// lower, because the cluster's time never goes back, and so a timestamp in the future would persist.
-    fn median(&self, own: Millis, now: Instant) -> Option<Millis> {
-        let mut times: Vec<Millis> = self.estimates(own, now).into_iter().map(|(_, time)| time).collect();
+    /// The median of the voters' clocks, if at least three are known. Of two middle values it takes the lower. A timestamp that
+    /// is too early does less harm: the cluster's time never goes back, so a timestamp in the future would persist.
+    fn median(&self, own_wall: Millis, now: Instant) -> Option<Millis> {
+        let mut times: Vec<Millis> =
+            self.estimate_clocks(own_wall, now).into_iter().map(|(_, time)| time).collect();
         if times.len() < SAMPLES_MIN {
             return None;
         }
@@ -100,39 +101,44 @@ impl Clocks {
         times.get((times.len() - 1) / 2).copied()
     }
 
-    /// How far this node's clock is ahead of the median, or behind it when negative; none while unknown.
+    /// How far this node's clock is ahead of the median; negative if it is behind. `None` while the median is unknown.
     #[must_use]
-    pub fn ahead_ms(&self, own: Millis, now: Instant) -> Option<i64> {
-        self.median(own, now).map(|median| signed(own).saturating_sub(signed(median)))
+    pub fn ahead_ms(&self, own_wall: Millis, now: Instant) -> Option<i64> {
+        self.median(own_wall, now).map(|median| to_signed_ms(own_wall).saturating_sub(to_signed_ms(median)))
     }
 
-    /// The timestamp for an entry: this node's own time, or the median if its clock is off. The state machine
-    /// ensures that the cluster's time never goes back.
+    /// The timestamp for a Raft entry: this node's time, or the median if this node's clock is off. The result can be earlier
+    /// than the previous one; it is the Raft state machine that keeps the cluster's time from going back.
     #[must_use]
-    pub fn stamp(&self, own: Millis, now: Instant) -> Millis {
-        match self.median(own, now) {
-            Some(median) if own.0.abs_diff(median.0) > OFF_MS => median,
-            _ => own,
+    pub fn choose_timestamp(&self, own_wall: Millis, now: Instant) -> Millis {
+        match self.median(own_wall, now) {
+            Some(median) if own_wall.0.abs_diff(median.0) > SKEW_TOLERANCE_MS => median,
+            _ => own_wall,
         }
     }
 
     /// The other voters whose clocks are not off.
     #[must_use]
-    pub fn accurate_voters(&self, own: Millis, now: Instant) -> Vec<NodeId> {
-        let Some(median) = self.median(own, now) else { return Vec::new() };
-        let is_accurate =
-            |(node, time): &(NodeId, Millis)| *node != self.me && time.0.abs_diff(median.0) <= OFF_MS;
-        self.estimates(own, now).iter().filter(|clock| is_accurate(clock)).map(|(node, _)| *node).collect()
+    pub fn accurate_voters(&self, own_wall: Millis, now: Instant) -> Vec<NodeId> {
+        let Some(median) = self.median(own_wall, now) else { return Vec::new() };
+        let is_accurate = |(node, time): &(NodeId, Millis)| {
+            *node != self.own_id && time.0.abs_diff(median.0) <= SKEW_TOLERANCE_MS
+        };
+        self.estimate_clocks(own_wall, now)
+            .iter()
+            .filter(|clock| is_accurate(clock))
+            .map(|(node, _)| *node)
+            .collect()
     }
 }
 
-fn signed(at: Millis) -> i64 {
+fn to_signed_ms(at: Millis) -> i64 {
     i64::try_from(at.0).unwrap_or(i64::MAX)
 }
 
 #[must_use]
-pub fn is_off(ahead_ms: i64) -> bool {
-    ahead_ms.unsigned_abs() > OFF_MS
+pub fn exceeds_skew_tolerance(ahead_ms: i64) -> bool {
+    ahead_ms.unsigned_abs() > SKEW_TOLERANCE_MS
 }
 
 /// Formats an offset for a message, such as "3600 s ahead of" or "3600 s behind".
@@ -141,33 +147,33 @@ pub(crate) fn describe_offset(ahead_ms: i64) -> String {
     format!("{} s {side}", ahead_ms.unsigned_abs() / 1000)
 }
 
-/// A shared handle to [`Clocks`]. It reads this node's real clocks, and passes them in. Cheap to clone.
+/// A shared handle to [`VoterClocks`] that supplies the readings of this node's real clocks. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Clock {
-    clocks: Arc<Mutex<Clocks>>,
+    clocks: Arc<Mutex<VoterClocks>>,
 }
 
 impl Clock {
-    pub(crate) fn new(me: NodeId) -> Self {
-        Self { clocks: Arc::new(Mutex::new(Clocks::new(me))) }
+    pub(crate) fn new(own_id: NodeId) -> Self {
+        Self { clocks: Arc::new(Mutex::new(VoterClocks::new(own_id))) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Clocks> {
+    fn lock(&self) -> MutexGuard<'_, VoterClocks> {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The current time by this node's clock, or by the voters' median if that clock is off.
+    /// The current time by this node's clock, or the voters' median if this node's clock is off.
     pub(crate) fn now(&self) -> Millis {
-        self.lock().stamp(wall_clock(), Instant::now())
+        self.lock().choose_timestamp(wall_clock(), Instant::now())
     }
 
-    /// How far this node's clock is ahead of the voters' median; none while unknown.
+    /// How far this node's clock is ahead of the voters' median. `None` while the median is unknown.
     pub(crate) fn ahead_ms(&self) -> Option<i64> {
         self.lock().ahead_ms(wall_clock(), Instant::now())
     }
 }
 
-/// The loop that polls the clocks and hands over leadership.
+/// The loop that polls the voters' clocks, and transfers leadership if this node leads while its clock is off.
 pub(crate) struct ClockWatch {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
@@ -186,10 +192,10 @@ impl ClockWatch {
         loop {
             leadership.mark_unchanged();
             let round = async {
-                let has_enough = self.poll_voters().await;
+                let has_enough_samples = self.poll_voters().await;
                 was_off = self.check_own_clock(was_off, &mut notes).await;
                 notes.flush().await;
-                if has_enough { POLL_INTERVAL } else { RETRY_INTERVAL }
+                if has_enough_samples { POLL_INTERVAL } else { RETRY_INTERVAL }
             };
             let pause = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -197,7 +203,7 @@ impl ClockWatch {
             };
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                // An error means that raft has ended, which ends the process.
+                // An error means that Raft has stopped. It is ignored, because the whole process then exits.
                 Ok(()) = leadership.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }
@@ -214,43 +220,46 @@ impl ClockWatch {
         if !has_enough_voters {
             return true;
         }
-        let answers = join_all(others.into_iter().map(|voter| self.clock_of(voter))).await;
+        let answers = join_all(others.into_iter().map(|voter| self.poll_clock(voter))).await;
         let mut clocks = self.clock.lock();
         for (voter, wall, at) in answers.into_iter().flatten() {
             clocks.record_sample(voter, wall, at);
         }
-        clocks.estimates(wall_clock(), Instant::now()).len() >= SAMPLES_MIN
+        clocks.estimate_clocks(wall_clock(), Instant::now()).len() >= SAMPLES_MIN
     }
 
-    async fn clock_of(&self, voter: NodeId) -> Option<(NodeId, Millis, Instant)> {
+    async fn poll_clock(&self, voter: NodeId) -> Option<(NodeId, Millis, Instant)> {
         let mut client = PeerServiceClient::new(self.channels.channel(voter).ok()?);
-        let asked = Instant::now();
+        let asked_at = Instant::now();
         let answer = tokio::time::timeout(POLL_TIMEOUT, client.clock(ClockRequest {})).await.ok()?.ok()?;
         let wall = u64::try_from(answer.into_inner().unix_ms).ok()?;
         // Assume that the peer read its clock halfway between request and response.
-        Some((voter, Millis(wall), asked + asked.elapsed() / 2))
+        Some((voter, Millis(wall), asked_at + asked_at.elapsed() / 2))
     }
 
-    /// Logs when this node's clock goes off or is corrected, and transfers leadership while it is off.
-    /// Returns whether it is off.
+    /// Logs when this node's clock is newly found to be off or right again. If the clock is off and this node leads, transfers
+    /// leadership. Returns whether the clock is off.
     async fn check_own_clock(&self, was_off: bool, notes: &mut NodeNotes) -> bool {
-        let off = self.clock.ahead_ms().filter(|ahead| is_off(*ahead));
-        match off {
+        let offset_if_off = self.clock.ahead_ms().filter(|ahead| exceeds_skew_tolerance(*ahead));
+        match offset_if_off {
             Some(ahead) if !was_off => {
-                let by = describe_offset(ahead);
-                tracing::error!(clock = %by, "this machine's clock differs from the other voters' clocks: set it");
-                notes.add(NodeNote::ClockOff, format!("its clock is {by} the others'"));
+                let offset_text = describe_offset(ahead);
+                tracing::error!(
+                    clock = %offset_text,
+                    "this machine's clock differs from the other voters' clocks; correct it"
+                );
+                notes.add(NodeNote::ClockOff, format!("its clock is {offset_text} the others'"));
             }
             None if was_off => tracing::info!("this machine's clock is right again"),
             _ => {}
         }
-        if off.is_some() && self.raft.leadership().borrow().is_leader {
-            self.hand_over().await;
+        if offset_if_off.is_some() && self.raft.leadership().borrow().is_leader {
+            self.transfer_leadership().await;
         }
-        off.is_some()
+        offset_if_off.is_some()
     }
 
-    async fn hand_over(&self) {
+    async fn transfer_leadership(&self) {
         let candidates = self.clock.lock().accurate_voters(wall_clock(), Instant::now());
         for voter in candidates {
             match self.raft.transfer_leadership(Some(voter)).await {
@@ -277,46 +286,56 @@ mod tests {
     const TRUE_TIME: u64 = 1_800_000_000_000;
     const HOUR: u64 = 3_600_000;
 
-    /// Node 1's view of voters 1 to `voters`, of which the others showed `others` at `at`.
-    fn clocks(voters: u64, others: &[u64], at: Instant) -> Clocks {
-        let mut clocks = Clocks::new(NodeId(1));
-        clocks.set_voters((1..=voters).map(NodeId).collect());
-        for (node, wall) in (2..).zip(others) {
+    /// Node 1's view of a cluster with `voter_count` voters. `other_times` are the wall-clock times of nodes 2, 3 and so on,
+    /// sampled at `at`.
+    fn clocks(voter_count: u64, other_times: &[u64], at: Instant) -> VoterClocks {
+        let mut clocks = VoterClocks::new(NodeId(1));
+        clocks.set_voters((1..=voter_count).map(NodeId).collect());
+        for (node, wall) in (2..).zip(other_times) {
             clocks.record_sample(NodeId(node), Millis(*wall), at);
         }
         clocks
     }
 
     #[test]
-    fn p4_a_clock_an_hour_off_stamps_the_median_and_another_node_may_lead() {
+    fn p4_a_node_whose_clock_is_an_hour_off_uses_the_median_and_finds_accurate_voters() {
         let now = Instant::now();
-        for own in [TRUE_TIME + HOUR, TRUE_TIME - HOUR] {
+        for own_wall in [TRUE_TIME + HOUR, TRUE_TIME - HOUR] {
             let clocks = clocks(3, &[TRUE_TIME - 300, TRUE_TIME + 200], now);
-            let median = if own > TRUE_TIME { TRUE_TIME + 200 } else { TRUE_TIME - 300 };
-            assert_eq!(clocks.stamp(Millis(own), now), Millis(median));
-            assert!(is_off(clocks.ahead_ms(Millis(own), now).unwrap()));
-            assert_eq!(clocks.accurate_voters(Millis(own), now), [NodeId(2), NodeId(3)]);
+            let median = if own_wall > TRUE_TIME { TRUE_TIME + 200 } else { TRUE_TIME - 300 };
+            assert_eq!(clocks.choose_timestamp(Millis(own_wall), now), Millis(median));
+            assert!(exceeds_skew_tolerance(clocks.ahead_ms(Millis(own_wall), now).unwrap()));
+            assert_eq!(clocks.accurate_voters(Millis(own_wall), now), [NodeId(2), NodeId(3)]);
         }
     }
 
     #[test]
-    fn p4_a_clock_within_five_seconds_is_believed() {
+    fn p4_a_clock_within_five_seconds_of_the_median_is_used() {
         let now = Instant::now();
         let clocks = clocks(3, &[TRUE_TIME, TRUE_TIME], now);
-        assert_eq!(clocks.stamp(Millis(TRUE_TIME + OFF_MS), now), Millis(TRUE_TIME + OFF_MS));
-        assert_eq!(clocks.stamp(Millis(TRUE_TIME + OFF_MS + 1), now), Millis(TRUE_TIME));
+        assert_eq!(
+            clocks.choose_timestamp(Millis(TRUE_TIME + SKEW_TOLERANCE_MS), now),
+            Millis(TRUE_TIME + SKEW_TOLERANCE_MS)
+        );
+        assert_eq!(
+            clocks.choose_timestamp(Millis(TRUE_TIME + SKEW_TOLERANCE_MS + 1), now),
+            Millis(TRUE_TIME)
+        );
     }
 
     #[test]
     fn p4_no_clock_is_off_with_fewer_than_three_samples() {
         let now = Instant::now();
-        let own = Millis(TRUE_TIME + HOUR);
+        let own_wall = Millis(TRUE_TIME + HOUR);
         for clocks in [clocks(2, &[TRUE_TIME], now), clocks(3, &[TRUE_TIME], now), clocks(1, &[], now)] {
-            assert_eq!((clocks.stamp(own, now), clocks.ahead_ms(own, now)), (own, None));
+            assert_eq!(
+                (clocks.choose_timestamp(own_wall, now), clocks.ahead_ms(own_wall, now)),
+                (own_wall, None)
+            );
         }
         // Old samples expire.
         let late = now + SAMPLE_LIFETIME;
-        assert_eq!(clocks(3, &[TRUE_TIME, TRUE_TIME], now).ahead_ms(own, late), None);
+        assert_eq!(clocks(3, &[TRUE_TIME, TRUE_TIME], now).ahead_ms(own_wall, late), None);
     }
 
     #[test]
@@ -327,12 +346,15 @@ mod tests {
     }
 
     #[test]
-    fn p4_samples_advance_with_time_so_a_jump_of_the_own_clock_is_seen_at_once() {
+    fn p4_samples_advance_with_time_so_a_jump_of_the_local_clock_is_seen_at_once() {
         let sampled_at = Instant::now();
         let clocks = clocks(3, &[TRUE_TIME, TRUE_TIME], sampled_at);
         let later = sampled_at + Duration::from_secs(60);
         assert_eq!(clocks.ahead_ms(Millis(TRUE_TIME + 60_000), later), Some(0));
-        assert_eq!(clocks.stamp(Millis(TRUE_TIME + 60_000 + HOUR), later), Millis(TRUE_TIME + 60_000));
+        assert_eq!(
+            clocks.choose_timestamp(Millis(TRUE_TIME + 60_000 + HOUR), later),
+            Millis(TRUE_TIME + 60_000)
+        );
     }
 
     #[test]

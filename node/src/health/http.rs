@@ -1,12 +1,12 @@
 //! The HTTP port for monitoring: `/metrics`, `/healthz`, `/readyz`. It has no TLS, so it listens on loopback by default.
-//! Connections are unauthenticated, so their number is limited: when all slots are taken, the one that has been idle longest is evicted.
+//! Connections are unauthenticated, so their number is limited. At the limit, a new connection evicts an older one.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State as Extracted;
+use axum::extract::State;
 use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -21,46 +21,50 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::health::metrics::Metrics;
+use crate::health::metrics::MetricSources;
 use crate::health::quarantine::Quarantine;
 use crate::link::hub::Hub;
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 
-/// With less free space the node is not ready, because a database write may fail. The space that the node
-/// sets aside in its reserve file does not count as free.
+/// With less free disk space than this, the node is not ready, because a database write might fail. The space that the node
+/// reserves for emergencies, by keeping a placeholder file, does not count as free.
 const DISK_FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
-/// The most open connections. Only a few scrapers and probes are expected, but more slots give a new
-/// connection more time before a flood evicts it. Each takes up to 20 KiB and a file descriptor.
+/// The maximum number of open connections. Only a few scrapers and probes are expected. The limit is much higher, so that during
+/// a flood of connections a legitimate client has time to finish before it is evicted. Each connection takes up to 20 KiB and a
+/// file descriptor.
 const CONNECTIONS_MAX: usize = 256;
 
-/// A request is a few hundred bytes. A kept-alive connection is closed after this time too; a scraper opens another.
+/// How long a client has to send its request headers, which are only a few hundred bytes. An idle keep-alive connection is also
+/// closed after this time, and the scraper then reconnects.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parts of the node that the three endpoints read.
 #[derive(Clone)]
-pub(crate) struct Probes {
+pub(crate) struct HealthSources {
     pub(crate) raft: Handle,
-    /// The connections of agents to this node.
+    /// The connections to this node from host agents, the daemons on the hosts.
     pub(crate) hub: Hub,
+    /// Says whether this node has stopped serving because its replicated state differs from the majority's.
     pub(crate) quarantine: Quarantine,
     pub(crate) data_dir: PathBuf,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: MetricSources,
 }
 
 /// Serves until cancelled.
 pub(crate) async fn serve(
     listener: TcpListener,
-    probes: Probes,
+    sources: HealthSources,
     stop: CancellationToken,
 ) -> Result<(), Infallible> {
     let app = Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
-        .with_state(probes);
-    let preauth = PreauthLimiter::new(CONNECTIONS_MAX);
+        .with_state(sources);
+    // The limiter gives each unauthenticated ("pre-auth") connection a slot. When it needs room, it prefers to evict idle ones.
+    let limiter = PreauthLimiter::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -68,7 +72,7 @@ pub(crate) async fn serve(
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((tcp, address)) => {
-                    connections.spawn(serve_connection(tcp, preauth.enter(address.ip()), app.clone()));
+                    connections.spawn(serve_connection(tcp, limiter.acquire_slot(address.ip()), app.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(port = "metrics", %error, "cannot accept a connection");
@@ -90,15 +94,15 @@ async fn serve_connection(tcp: TcpStream, slot: PreauthSlot, app: Router) {
         .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(tcp), service);
     tokio::select! {
-        ended = connection => if let Err(error) = ended {
+        result = connection => if let Err(error) = result {
             tracing::debug!(%error, "a connection to the metrics port broke");
         },
-        () = slot.evicted().cancelled() => {}
+        () = slot.eviction_token().cancelled() => {}
     }
 }
 
-async fn metrics(Extracted(probes): Extracted<Probes>) -> Response {
-    match probes.metrics.text() {
+async fn metrics(State(sources): State<HealthSources>) -> Response {
+    match sources.metrics.encode_as_text() {
         Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
@@ -109,19 +113,20 @@ async fn healthz() -> Result<Response, Infallible> {
     Ok(json_response(StatusCode::OK, &json!({"status": "ok", "version": env!("CARGO_PKG_VERSION")})))
 }
 
-/// The readiness probe. The node is ready if it knows a leader, its state matches the majority's, and its
-/// disk has free space.
-async fn readyz(Extracted(probes): Extracted<Probes>) -> Response {
-    let components = [
-        ("raft", probes.raft_component()),
-        ("state", probes.state()),
-        ("disk", probes.disk()),
-        ("link", probes.link()),
+/// The readiness probe. The node is ready if it knows a leader, its replicated state matches the majority's, and its disk has
+/// free space.
+async fn readyz(State(sources): State<HealthSources>) -> Response {
+    let checks = [
+        ("raft", sources.check_raft()),
+        ("state", sources.check_replicated_state()),
+        ("disk", sources.check_disk()),
+        // "Link" is the name for the connection between a host agent and a node.
+        ("link", sources.report_host_agents()),
     ];
-    let ready = components.iter().all(|(_, component)| component.ok);
-    let details: serde_json::Map<String, Value> = components
+    let ready = checks.iter().all(|(_, check)| check.ok);
+    let details: serde_json::Map<String, Value> = checks
         .into_iter()
-        .map(|(name, component)| (name.to_owned(), json!({"ok": component.ok, "detail": component.detail})))
+        .map(|(name, check)| (name.to_owned(), json!({"ok": check.ok, "detail": check.detail})))
         .collect();
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     json_response(status, &json!({"ready": ready, "components": details}))
@@ -132,13 +137,13 @@ fn json_response(status: StatusCode, body: &Value) -> Response {
 }
 
 /// The result of one readiness check.
-struct Component {
+struct CheckResult {
     ok: bool,
     detail: String,
 }
 
-impl Probes {
-    fn raft_component(&self) -> Component {
+impl HealthSources {
+    fn check_raft(&self) -> CheckResult {
         let metrics = self.raft.metrics();
         let has_leader = metrics.leader.is_some() && metrics.role != Role::Stopped;
         let detail = format!(
@@ -148,32 +153,31 @@ impl Probes {
             metrics.last_applied,
             metrics.committed
         );
-        Component { ok: has_leader, detail }
+        CheckResult { ok: has_leader, detail }
     }
 
-    /// Fails while the node is quarantined because its state differs from the majority's (rule P24 in
-    /// docs/protocol.md).
-    fn state(&self) -> Component {
-        match self.quarantine.why() {
+    /// Fails while the node is quarantined (rule P24 in docs/protocol.md).
+    fn check_replicated_state(&self) -> CheckResult {
+        match self.quarantine.reason() {
             None => {
-                Component { ok: true, detail: "matches the majority's at the last comparison".to_owned() }
+                CheckResult { ok: true, detail: "matches the majority's at the last comparison".to_owned() }
             }
-            Some(why) => Component { ok: false, detail: format!("quarantined: {why}") },
+            Some(reason) => CheckResult { ok: false, detail: format!("quarantined: {reason}") },
         }
     }
 
-    fn disk(&self) -> Component {
+    fn check_disk(&self) -> CheckResult {
         match rustix::fs::statvfs(&self.data_dir) {
             Ok(stats) => {
                 let free = stats.f_bavail.saturating_mul(stats.f_frsize);
-                Component { ok: free >= DISK_FREE_BYTES_MIN, detail: format!("{} MiB free", free >> 20) }
+                CheckResult { ok: free >= DISK_FREE_BYTES_MIN, detail: format!("{} MiB free", free >> 20) }
             }
-            Err(error) => Component { ok: false, detail: error.to_string() },
+            Err(error) => CheckResult { ok: false, detail: error.to_string() },
         }
     }
 
-    /// Never fails; it only reports how many agents are connected.
-    fn link(&self) -> Component {
-        Component { ok: true, detail: format!("{} agents connected", self.hub.len()) }
+    /// Never fails; it only reports how many host agents are connected.
+    fn report_host_agents(&self) -> CheckResult {
+        CheckResult { ok: true, detail: format!("{} agents connected", self.hub.len()) }
     }
 }

@@ -1,5 +1,10 @@
-//! Builds the node's Prometheus metrics at each scrape. To keep the number of series bounded, labels name only
-//! states, projects and hosts. The one exception is the counter of model tokens, which also names live runners.
+//! Builds the node's Prometheus metrics at each scrape.
+//!
+//! A *runner* is a command that the cluster runs on a host, and it is *live* until it ends. A *session* is one conversation of a
+//! coding agent such as Claude Code. A *host agent* is the daemon on a host.
+//!
+//! To keep the number of series bounded, no label names an individual session or runner. The one exception is
+//! `stratavore_tokens_used_total`, which has a series for each live runner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,45 +20,51 @@ use stratavore_raft::{Handle, Role};
 use tokio::sync::watch;
 
 use crate::health::clock::{self, Clock};
-use crate::health::counted::EventMetrics;
-use crate::health::family::{count, counter, flag, float, gauge, labels, latency, single_gauge};
+use crate::health::metric_family::{
+    bool_to_f64, counter_family, gauge_family, label_pairs, latency_histogram, single_gauge, u64_to_f64,
+    usize_to_f64,
+};
 use crate::health::quarantine::Quarantine;
+use crate::health::recorded_metrics::EventMetrics;
 use crate::history::History;
 use crate::identity::admission::Connections;
 use crate::leader::placement::PlacementCounters;
 use crate::link::hub::Hub;
 use crate::notify::Notifier;
 
-/// Where the values come from.
+/// The parts of the node from which the metrics are read.
 #[derive(Clone)]
-pub(crate) struct Metrics {
+pub(crate) struct MetricSources {
     pub(crate) raft: Handle,
     /// The connections of the host agents to this node.
     pub(crate) hub: Hub,
+    /// All open connections of API clients and host agents.
     pub(crate) connections: Connections,
+    /// The counters of the scheduler, which places runners on hosts.
     pub(crate) placement: PlacementCounters,
     /// The export of events to Postgres and RabbitMQ.
-    pub(crate) history: History,
+    pub(crate) event_export: History,
+    /// Sends notifications to users.
     pub(crate) notifier: Notifier,
     /// This node's storage for session data.
     pub(crate) store: stratavore_store::Store,
-    /// The metrics that are recorded as things happen, because they cannot be read from the state.
-    pub(crate) counted: EventMetrics,
-    /// Whether this node has stopped serving because its state differs from the majority's.
+    /// The metrics that are recorded as things happen, because they cannot be read from the replicated state.
+    pub(crate) event_metrics: EventMetrics,
+    /// Whether this node has stopped serving because its copy of the replicated state differs from the majority's.
     pub(crate) quarantine: Quarantine,
     /// How far this node's clock is from those of the other nodes.
     pub(crate) clock: Clock,
-    pub(crate) started: Instant,
-    /// This node's certificate, as it is now.
-    pub(crate) own: watch::Receiver<Arc<Credentials>>,
+    pub(crate) started_at: Instant,
+    /// This node's current certificate and key.
+    pub(crate) credentials: watch::Receiver<Arc<Credentials>>,
 }
 
-impl Metrics {
+impl MetricSources {
     /// Encodes all metrics in Prometheus's text format.
     ///
     /// # Errors
-    /// A metric family is invalid, which is a bug.
-    pub(crate) fn text(&self) -> Result<Vec<u8>, prometheus::Error> {
+    /// Fails if a metric family is invalid, which would be a bug.
+    pub(crate) fn encode_as_text(&self) -> Result<Vec<u8>, prometheus::Error> {
         let mut families = self.node_families();
         families.extend(self.raft_families());
         families.extend(self.raft.read(state_families));
@@ -61,20 +72,20 @@ impl Metrics {
         families.extend([
             single_gauge(
                 "stratavore_store_bytes",
-                "Size of this node's store of sessions.",
-                float(store.bytes),
+                "Size of the session data that this node stores.",
+                u64_to_f64(store.bytes),
             ),
             single_gauge(
                 "stratavore_store_unarchived_bytes",
-                "What the archive of sessions still lacks.",
-                float(store.unarchived_bytes),
+                "Bytes of session data that are not yet copied to the archive in S3.",
+                u64_to_f64(store.unarchived_bytes),
             ),
         ]);
         families.extend(self.activity_families());
-        families.extend(self.raft.read(|state| self.notifier.families(state)));
-        families.extend(self.history.families(&self.raft));
-        families.extend(self.counted.starts.collect());
-        families.extend(self.counted.heartbeats.collect());
+        families.extend(self.raft.read(|state| self.notifier.metric_families(state)));
+        families.extend(self.event_export.metric_families(&self.raft));
+        families.extend(self.event_metrics.start_durations.collect());
+        families.extend(self.event_metrics.heartbeat_round_trips.collect());
         // The encoder rejects a family without samples, such as the per-host gauge of a cluster without
         // hosts.
         families.retain(|family| !family.get_metric().is_empty());
@@ -84,206 +95,243 @@ impl Metrics {
     }
 
     fn node_families(&self) -> Vec<MetricFamily> {
-        let version = labels(&[("version", env!("CARGO_PKG_VERSION"))]);
+        let version = label_pairs(&[("version", env!("CARGO_PKG_VERSION"))]);
         vec![
-            gauge("stratavore_build_info", "Always 1; the version is a label.", [(version, 1.0)]),
+            gauge_family("stratavore_build_info", "Always 1; the version is a label.", [(version, 1.0)]),
             single_gauge(
                 "stratavore_daemon_uptime_seconds",
                 "Seconds since this node started.",
-                self.started.elapsed().as_secs_f64(),
+                self.started_at.elapsed().as_secs_f64(),
             ),
             single_gauge(
                 "stratavore_open_connections",
-                "API clients and agents connected to this node.",
-                count(self.connections.len()),
+                "API clients and host agents connected to this node.",
+                usize_to_f64(self.connections.len()),
             ),
             single_gauge(
                 "stratavore_connected_hosts",
-                "Agents whose gateway is this node.",
-                count(self.hub.len()),
+                "Host agents that are connected to this node.",
+                usize_to_f64(self.hub.len()),
             ),
             single_gauge(
                 "stratavore_cert_expiry_seconds",
-                "Unix time at which this node's certificate ends.",
-                float(self.own.borrow().validity().map_or(0, |validity| validity.not_after_unix_s)),
+                "Unix time at which this node's certificate expires.",
+                u64_to_f64(
+                    self.credentials.borrow().validity().map_or(0, |validity| validity.not_after_unix_s),
+                ),
             ),
             single_gauge(
                 "stratavore_quarantined",
-                "1 while this node serves nothing because its state is not the majority's.",
-                flag(self.quarantine.why().is_some()),
+                "1 while this node serves nothing because its state differs from the majority's.",
+                bool_to_f64(self.quarantine.reason().is_some()),
             ),
             single_gauge(
                 "stratavore_state_disputed",
-                "1 while states differ and no majority agrees.",
-                flag(self.quarantine.dispute().is_some()),
+                "1 while no majority of the nodes has the same state. Also 1 if a host has seen a Raft index beyond the end \
+                 of the log, which means that the nodes were started from old copies of their data directories.",
+                bool_to_f64(self.quarantine.alarm().is_some()),
             ),
             single_gauge(
                 "stratavore_clock_off",
-                "1 while this node's clock is more than 5 s off the voters' median.",
-                flag(self.clock.ahead_ms().is_some_and(clock::is_off)),
+                "1 while this node's clock is more than 5 s from the median of the voters' clocks.",
+                bool_to_f64(self.clock.ahead_ms().is_some_and(clock::exceeds_skew_tolerance)),
             ),
-            counter(
+            counter_family(
                 "stratavore_state_rebuilds_total",
-                "Times this node took another node's state in place of its own.",
-                [(Vec::new(), float(self.quarantine.rebuilds()))],
+                "How often this node replaced its state with a copy from another node.",
+                [(Vec::new(), u64_to_f64(self.quarantine.rebuild_count()))],
             ),
         ]
     }
 
     fn raft_families(&self) -> Vec<MetricFamily> {
-        let figures = self.raft.metrics();
-        let leads = figures.role == Role::Leader;
+        let raft_metrics = self.raft.metrics();
+        let is_leader = raft_metrics.role == Role::Leader;
         vec![
-            single_gauge("stratavore_raft_is_leader", "1 while this node leads.", flag(leads)),
-            single_gauge("stratavore_raft_term", "The raft term.", float(figures.term)),
+            single_gauge("stratavore_raft_is_leader", "1 while this node leads.", bool_to_f64(is_leader)),
+            single_gauge("stratavore_raft_term", "The raft term.", u64_to_f64(raft_metrics.term)),
             single_gauge(
                 "stratavore_raft_last_log_index",
                 "Index of the last entry in the log.",
-                float(figures.last_log),
+                u64_to_f64(raft_metrics.last_log_index),
             ),
             single_gauge(
                 "stratavore_raft_committed_index",
                 "Index of the last committed entry.",
-                float(figures.committed),
+                u64_to_f64(raft_metrics.committed),
             ),
             single_gauge(
                 "stratavore_raft_last_applied_index",
                 "Index of the last applied entry.",
-                float(figures.last_applied),
+                u64_to_f64(raft_metrics.last_applied),
             ),
             single_gauge(
                 "stratavore_raft_snapshot_index",
                 "Index of this node's newest snapshot.",
-                float(figures.snapshot),
+                u64_to_f64(raft_metrics.snapshot_index),
             ),
             single_gauge(
                 "stratavore_raft_purged_index",
                 "Index up to which the log was purged.",
-                float(figures.purged),
+                u64_to_f64(raft_metrics.purged_index),
             ),
-            counter(
+            counter_family(
                 "stratavore_raft_snapshots_installed_total",
-                "Snapshots of a leader's that took the place of this node's state.",
-                [(Vec::new(), float(figures.snapshots_installed))],
+                "Snapshots that this node received from a leader and installed.",
+                [(Vec::new(), u64_to_f64(raft_metrics.snapshots_installed))],
             ),
-            latency(
+            latency_histogram(
                 "stratavore_raft_commit_seconds",
-                "From a proposal to its reply.",
-                &figures.commit_latency,
+                "Time from a proposal to its reply.",
+                &raft_metrics.commit_latency,
             ),
-            latency("stratavore_raft_sync_seconds", "One sync of the raft log.", &figures.sync_latency),
-            counter(
+            latency_histogram(
+                "stratavore_raft_sync_seconds",
+                "Duration of one sync of the raft log.",
+                &raft_metrics.sync_latency,
+            ),
+            counter_family(
                 "stratavore_raft_applied_entries_total",
                 "Entries applied.",
-                [(Vec::new(), float(figures.applied_entries))],
+                [(Vec::new(), u64_to_f64(raft_metrics.applied_entries))],
             ),
-            counter(
+            counter_family(
                 "stratavore_raft_apply_defects_total",
-                "Commands that hit a defect and were refused.",
-                [(Vec::new(), float(figures.apply_panics))],
+                "Commands that were refused because applying them panicked.",
+                [(Vec::new(), u64_to_f64(raft_metrics.apply_panics))],
             ),
         ]
     }
 
     fn activity_families(&self) -> Vec<MetricFamily> {
-        let placement = self.placement.figures();
-        let result = |text: &str| labels(&[("result", text)]);
-        let event = |kind| self.counted.of(kind);
-        // `brief` counts the runners whose start and end came in one report.
-        let started = event(EventKind::RunnerStarted) + float(self.counted.brief.load(Ordering::Relaxed));
+        let placement = self.placement.read_totals();
+        let result_label = |text: &str| label_pairs(&[("result", text)]);
+        let event_count = |kind| self.event_metrics.event_count(kind);
+        // A runner whose start and end came in the same report from its host has no `RunnerStarted` event. `brief_runs` counts
+        // those runners.
+        let started = event_count(EventKind::RunnerStarted)
+            + u64_to_f64(self.event_metrics.brief_runs.load(Ordering::Relaxed));
         vec![
-            counter(
+            counter_family(
                 "stratavore_runner_starts_total",
-                "Runners that started, and those that failed, since this node started.",
-                [(result("started"), started), (result("failed"), event(EventKind::RunnerFailed))],
-            ),
-            counter(
-                "stratavore_join_tokens_total",
-                "Join tokens, since this node started.",
+                "Starts and failures of runners since this node started. Failures after a successful start count too.",
                 [
-                    (result("created"), event(EventKind::TokenCreated)),
-                    (result("redeemed"), event(EventKind::TokenRedeemed)),
-                    (result("revoked"), event(EventKind::TokenRevoked)),
+                    (result_label("started"), started),
+                    (result_label("failed"), event_count(EventKind::RunnerFailed)),
                 ],
             ),
-            counter(
+            counter_family(
+                "stratavore_join_tokens_total",
+                "Join tokens that were created, redeemed or revoked since this node started.",
+                [
+                    (result_label("created"), event_count(EventKind::TokenCreated)),
+                    (result_label("redeemed"), event_count(EventKind::TokenRedeemed)),
+                    (result_label("revoked"), event_count(EventKind::TokenRevoked)),
+                ],
+            ),
+            counter_family(
                 "stratavore_agent_reconnects_total",
-                "Connections of agents to this node, the first ones included.",
-                [(Vec::new(), float(self.hub.connections_seen()))],
+                "Connections that host agents have opened to this node. First connections count as well as reconnections.",
+                [(Vec::new(), u64_to_f64(self.hub.total_links_created()))],
             ),
-            counter(
+            counter_family(
                 "stratavore_placements_total",
-                "Placements proposed by this node as leader.",
-                [(result("placed"), float(placement.placed)), (result("refused"), float(placement.refused))],
+                "Placements of runners on hosts that this node proposed as leader.",
+                [
+                    (result_label("placed"), u64_to_f64(placement.placed)),
+                    (result_label("refused"), u64_to_f64(placement.refused)),
+                ],
             ),
-            counter(
+            counter_family(
                 "stratavore_placement_rounds_total",
-                "Plans made by this node as leader.",
-                [(Vec::new(), float(placement.rounds))],
+                "Scheduling rounds that this node ran as leader.",
+                [(Vec::new(), u64_to_f64(placement.rounds))],
             ),
-            counter(
+            counter_family(
                 "stratavore_placement_seconds_total",
-                "Time spent planning by this node as leader.",
-                [(Vec::new(), placement.seconds)],
+                "Time that this node spent planning placements as leader.",
+                [(Vec::new(), placement.planning_seconds)],
             ),
         ]
     }
 }
 
-/// Figures of the replicated state: the same on every node.
+/// The metrics that are read from the replicated state. They are the same on every node.
 fn state_families(state: &State) -> Vec<MetricFamily> {
-    let shown = ShownState::ALL.into_iter();
-    let by_state = shown.map(|shown| (labels(&[("state", shown.as_str())]), f64::from(state.count(shown))));
-    let by_project = state
-        .projects()
-        .map(|project| (labels(&[("project", project.name.as_str())]), count(state.live(&project.name))));
-    let current_hosts = || state.hosts().filter(|host| host.state != HostState::Removed);
-    let up = current_hosts().map(|host| {
-        let ready = f64::from(u8::from(host.state == HostState::Ready));
-        (labels(&[("host", host.name.as_str())]), ready)
+    // A `ShownState` is a runner's state as users see it.
+    let by_state = ShownState::ALL.into_iter().map(|runner_state| {
+        (label_pairs(&[("state", runner_state.as_str())]), f64::from(state.runner_count_in(runner_state)))
     });
-    let mut sessions = BTreeMap::from(stratavore_model::session::STATES.map(|word| (word, 0)));
+    let by_project = state.projects().map(|project| {
+        (
+            label_pairs(&[("project", project.name.as_str())]),
+            usize_to_f64(state.live_runner_count_of(&project.name)),
+        )
+    });
+    let current_hosts = || state.hosts().filter(|host| host.state != HostState::Removed);
+    let host_up = current_hosts().map(|host| {
+        let ready = f64::from(u8::from(host.state == HostState::Ready));
+        (label_pairs(&[("host", host.name.as_str())]), ready)
+    });
+    let mut sessions =
+        BTreeMap::from(stratavore_model::session::SHOWN_STATES.map(|state_name| (state_name, 0)));
     for session in state.sessions().filter(|session| !session.deleted) {
         *sessions.entry(session.shown_state(state)).or_default() += 1;
     }
-    let sessions = sessions.into_iter().map(|(word, n)| (labels(&[("state", word)]), count(n)));
-    let tokens = crate::spending::bill::counters(state).into_iter();
-    let tokens = tokens.map(|((scope, name), n)| (labels(&[("name", name), ("scope", scope)]), float(n)));
+    let sessions =
+        sessions.into_iter().map(|(state_name, n)| (label_pairs(&[("state", state_name)]), usize_to_f64(n)));
+    // The scope of a total is "global", "project" or "runner". The name is that of the project or runner.
+    let tokens = crate::spending::bill::token_totals(state).into_iter();
+    let tokens =
+        tokens.map(|((scope, name), n)| (label_pairs(&[("name", name), ("scope", scope)]), u64_to_f64(n)));
     let events = state.event_totals();
     let open_questions = state.pending_questions().filter(|question| question.is_open()).count();
     vec![
-        gauge("stratavore_runners", "Runners by state.", by_state),
-        gauge("stratavore_runners_by_project", "Live runners by project.", by_project),
-        gauge("stratavore_sessions", "Sessions by state.", sessions),
+        gauge_family("stratavore_runners", "Runners by state.", by_state),
+        gauge_family("stratavore_runners_by_project", "Live runners by project.", by_project),
+        gauge_family("stratavore_sessions", "Sessions by state.", sessions),
         single_gauge(
             "stratavore_questions_open",
-            "Questions that wait for an answer.",
-            count(open_questions),
+            "Questions from coding agents that wait for an answer.",
+            usize_to_f64(open_questions),
         ),
-        counter("stratavore_tokens_used_total", "Tokens that sessions were charged.", tokens),
-        gauge("stratavore_host_up", "1 while the host is ready.", up),
-        gauge(
+        counter_family(
+            "stratavore_tokens_used_total",
+            "Tokens of model input and output that were charged to sessions.",
+            tokens,
+        ),
+        gauge_family("stratavore_host_up", "1 while the host is ready.", host_up),
+        gauge_family(
             "stratavore_host_capacity",
-            "Capacity of all hosts, and what runners take of it.",
-            capacity(state),
+            "Total capacity of all hosts, and the part that runners use.",
+            capacity_samples(state),
         ),
-        single_gauge("stratavore_queue_length", "Runners that wait for a host.", count(state.queue().len())),
-        single_gauge("stratavore_events_kept", "Events in the replicated event log.", float(events.count)),
+        single_gauge(
+            "stratavore_queue_length",
+            "Runners that wait for a host.",
+            usize_to_f64(state.queue().len()),
+        ),
+        single_gauge(
+            "stratavore_events_kept",
+            "Events in the replicated event log.",
+            u64_to_f64(events.count),
+        ),
         single_gauge(
             "stratavore_events_bytes",
             "Encoded size of the replicated event log.",
-            float(events.bytes),
+            u64_to_f64(events.bytes),
         ),
     ]
 }
 
-/// The total and the used amount of each resource, summed over all hosts.
-fn capacity(state: &State) -> Vec<(Vec<LabelPair>, f64)> {
+/// The total and the used amount of each resource, summed over all hosts. A slot is a unit of a host's capacity; a runner takes
+/// one slot by default.
+fn capacity_samples(state: &State) -> Vec<(Vec<LabelPair>, f64)> {
     let mut sums = BTreeMap::new();
     for host in state.hosts().filter(|host| host.state != HostState::Removed) {
         let load = state.host_load(host.id);
         let mut add =
-            |resource, kind, value: u64| *sums.entry((resource, kind)).or_insert(0.0) += float(value);
+            |resource, kind, value: u64| *sums.entry((resource, kind)).or_insert(0.0) += u64_to_f64(value);
         add("slots", "total", u64::from(host.slots));
         add("slots", "used", u64::from(load.slots));
         add("cpu_milli", "total", host.cpu_milli);
@@ -291,7 +339,7 @@ fn capacity(state: &State) -> Vec<(Vec<LabelPair>, f64)> {
         add("memory_bytes", "total", host.memory_bytes);
         add("memory_bytes", "used", load.memory_bytes);
     }
-    let sample = |((resource, kind), value)| (labels(&[("kind", kind), ("resource", resource)]), value);
+    let sample = |((resource, kind), value)| (label_pairs(&[("kind", kind), ("resource", resource)]), value);
     sums.into_iter().map(sample).collect()
 }
 
@@ -301,7 +349,7 @@ mod tests {
 
     use super::*;
 
-    fn text(families: &[MetricFamily]) -> String {
+    fn encode(families: &[MetricFamily]) -> String {
         let mut text = Vec::new();
         TextEncoder::new().encode(families, &mut text).unwrap();
         String::from_utf8(text).unwrap()
@@ -309,10 +357,10 @@ mod tests {
 
     #[test]
     fn an_empty_state_has_every_runner_state_at_zero() {
-        let text = text(
+        let text = encode(
             &state_families(&State::new())
                 .into_iter()
-                .filter(|f| !f.get_metric().is_empty())
+                .filter(|family| !family.get_metric().is_empty())
                 .collect::<Vec<_>>(),
         );
         for state in ShownState::ALL {
@@ -324,10 +372,10 @@ mod tests {
     }
 
     #[test]
-    fn a_latency_snapshot_is_a_cumulative_histogram() {
+    fn latencies_are_encoded_as_a_cumulative_histogram() {
         let mut snapshot = LatencySnapshot { count: 3, sum_us: 5_000_300, ..Default::default() };
         snapshot.buckets = [2; LATENCY_BUCKETS_US.len()];
-        let text = text(&[latency("x_seconds", "Help.", &snapshot)]);
+        let text = encode(&[latency_histogram("x_seconds", "Help.", &snapshot)]);
         assert!(text.contains("x_seconds_bucket{le=\"0.0001\"} 2"), "{text}");
         assert!(text.contains("x_seconds_bucket{le=\"+Inf\"} 3"), "{text}");
         assert!(text.contains("x_seconds_sum 5.0003"), "{text}");

@@ -1,9 +1,9 @@
 //! Detects that this node's replicated state is wrong, and repairs it (rule P24 in docs/protocol.md). The
 //! nodes regularly compare *digests*, hashes of their state.
 //!
-//! A node whose digest differs from the majority's is *quarantined*: it serves no clients or agents and does
-//! not lead until it has copied a peer's state. It still replicates the Raft log and votes. If no majority
-//! agrees on a digest, the nodes only raise an alarm.
+//! A node whose digest differs from the majority's is *quarantined* until it has copied a peer's state. Meanwhile it does not
+//! lead, and it serves neither clients nor host agents (the daemons on the machines that run the users' commands). It still
+//! replicates the Raft log and votes. If no majority agrees on a digest, the nodes only raise an alarm.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -20,192 +20,206 @@ use tokio_util::sync::CancellationToken;
 use crate::health::notes::NodeNotes;
 use crate::link::hub::{CloseReason, Hub};
 
-/// The interval between comparisons. They are cheap, but corruption is too rare to check more often.
+/// The interval between comparisons. Corruption is rare, so there is no need to compare more often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The shorter interval while this node is quarantined, or a comparison had no result.
+/// The shorter interval that is used while this node is quarantined, and after a comparison without a result.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// One check in this many also scrubs the state: it reads every row from disk, which is slow.
+/// One regular comparison in this many is preceded by a *scrub*, which reads the whole state from disk to look for damage. A
+/// scrub is slow.
 const SCRUB_EVERY: u32 = 60;
 
-/// Whether this node is quarantined, for the code that serves requests.
+/// Tells the code that serves requests whether this node is quarantined. It also holds the alarms about the replicated state.
 #[derive(Debug, Clone)]
 pub(crate) struct Quarantine {
     /// The reason for the quarantine; `None` while there is none.
-    why: watch::Sender<Option<String>>,
-    /// How often this process copied a peer's state.
-    rebuilds: Arc<AtomicU64>,
-    /// The alarm text while digests differ and no majority agrees.
-    dispute: watch::Sender<Option<String>>,
-    /// The alarm text once a host has seen a higher Raft index than the cluster has.
-    behind_host: watch::Sender<Option<String>>,
+    reason: watch::Sender<Option<String>>,
+    /// How many times this process has rebuilt its state by copying a peer's.
+    rebuild_count: Arc<AtomicU64>,
+    /// The alarm text while a comparison finds a problem that a quarantine would not repair.
+    digest_alarm: watch::Sender<Option<String>>,
+    /// The alarm text once the nodes are known to run on outdated data; see [`Self::raise_old_data_alarm`].
+    old_data_alarm: watch::Sender<Option<String>>,
 }
 
 impl Quarantine {
     /// `damage` describes corruption that was found at startup. If it is set, the node starts in quarantine.
     pub(crate) fn new(damage: Option<String>) -> Self {
         Self {
-            why: watch::Sender::new(damage),
-            rebuilds: Arc::default(),
-            dispute: watch::Sender::new(None),
-            behind_host: watch::Sender::new(None),
+            reason: watch::Sender::new(damage),
+            rebuild_count: Arc::default(),
+            digest_alarm: watch::Sender::new(None),
+            old_data_alarm: watch::Sender::new(None),
         }
     }
 
     /// The reason for the quarantine, or `None` if this node is not quarantined.
-    pub(crate) fn why(&self) -> Option<String> {
-        self.why.borrow().clone()
+    pub(crate) fn reason(&self) -> Option<String> {
+        self.reason.borrow().clone()
     }
 
-    /// Watches the value of [`Self::why`].
+    /// Watches the value of [`Self::reason`].
     pub(crate) fn watch(&self) -> watch::Receiver<Option<String>> {
-        self.why.subscribe()
+        self.reason.subscribe()
     }
 
     /// Resolves when this node is quarantined, with the reason.
-    pub(crate) async fn entered(&self) -> String {
-        let mut why = self.why.subscribe();
-        match why.wait_for(Option::is_some).await.map(|why| why.clone()) {
-            Ok(Some(why)) => why,
+    pub(crate) async fn wait_until_quarantined(&self) -> String {
+        let mut receiver = self.reason.subscribe();
+        match receiver.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
+            Ok(Some(reason)) => reason,
             // This cannot happen, because `self` owns the sender.
             Ok(None) | Err(_) => std::future::pending().await,
         }
     }
 
     /// An alarm about a problem that the nodes cannot repair without an administrator.
-    pub(crate) fn dispute(&self) -> Option<String> {
-        self.dispute.borrow().clone().or_else(|| self.behind_host.borrow().clone())
+    pub(crate) fn alarm(&self) -> Option<String> {
+        self.digest_alarm.borrow().clone().or_else(|| self.old_data_alarm.borrow().clone())
     }
 
-    /// Raises the alarm that `host` has seen the Raft index `seen`, although the log ends at `ends_at`. The
-    /// nodes must have been started from older copies of their data directories. Each start of a runner is
-    /// numbered by its Raft index. New starts would get numbers that the host has already seen, so it would ignore them (rule P2).
-    /// Only `stratavored recover` fixes this, so the alarm lasts until the process ends.
-    pub(crate) fn alarm_if_behind_host(&self, host: &str, seen: u64, ends_at: u64, voters: usize) {
-        let alone =
+    /// Raises an alarm because `host` has seen the Raft index `seen_index`, although the Raft log ends at `last_index`. This
+    /// means that the nodes were started from older copies of their data directories.
+    ///
+    /// Each start of a command on a host is identified by its Raft index (rule P2). New starts would reuse indexes that the host
+    /// has already seen, and the host would ignore those starts. Only running `stratavored recover` fixes this, so the alarm
+    /// lasts until this process ends.
+    pub(crate) fn raise_old_data_alarm(
+        &self,
+        host: &str,
+        seen_index: u64,
+        last_index: u64,
+        voter_count: usize,
+    ) {
+        let single_node_advice =
             "stop this node, run `stratavored recover --accept-loss --data-dir DIR`, and start it again";
-        let several = "stop all nodes, run `stratavored recover --accept-loss --lost-quorum --data-dir DIR` on the one that \
-                       got furthest, start it, and let the others join again";
-        let next = if voters > 1 { several } else { alone };
+        let multi_node_advice = "stop all nodes, run `stratavored recover --accept-loss --lost-quorum --data-dir DIR` on the \
+                                 node with the most recent data, start that node, and let the others join again";
+        let advice = if voter_count > 1 { multi_node_advice } else { single_node_advice };
         let text = format!(
-            "host {host} has seen this cluster at entry {seen}, but the log ends at {ends_at}: the data directory is an older \
-             copy, so launches will hang; {next}"
+            "host {host} has seen entry {seen_index} of the Raft log, but the log ends at entry {last_index}: the data \
+             directory is an older copy, so launches will hang; {advice}"
         );
-        if self.behind_host.send_replace(Some(text.clone())).is_none() {
+        if self.old_data_alarm.send_replace(Some(text.clone())).is_none() {
             tracing::error!("{text}");
         }
     }
 
-    /// How often this process copied a peer's state.
-    pub(crate) fn rebuilds(&self) -> u64 {
-        self.rebuilds.load(Ordering::Relaxed)
+    /// How many times this process has rebuilt its state by copying a peer's.
+    pub(crate) fn rebuild_count(&self) -> u64 {
+        self.rebuild_count.load(Ordering::Relaxed)
     }
 
-    /// Checks that this node may serve a request.
+    /// Checks that this node is allowed to serve a request.
     ///
     /// # Errors
     /// A message for the client if this node is quarantined.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        self.why()
-            .map_or(Ok(()), |why| Err(format!("this node is quarantined and rebuilds its state: {why}")))
+    pub(crate) fn check_can_serve(&self) -> Result<(), String> {
+        self.reason().map_or(Ok(()), |reason| {
+            Err(format!("this node is quarantined and is rebuilding its state: {reason}"))
+        })
     }
 }
 
 /// The result of one comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum DigestCheck {
+enum Verdict {
     Matches,
     /// Too few digests were available to decide.
     Unknown,
-    /// This node's state is wrong. It can be copied from the nodes in `from`, best first.
+    /// This node's state is wrong. A correct state can be copied from the nodes in `sources`, which are in order of preference.
     Quarantine {
-        why: String,
-        from: Vec<NodeId>,
+        reason: String,
+        sources: Vec<NodeId>,
     },
     /// Something is wrong, but a quarantine would not repair it.
     Alarm(String),
 }
 
 /// The inputs of one comparison.
-struct DigestSample {
-    me: NodeId,
-    /// All other members.
+struct Comparison {
+    this_node: NodeId,
+    /// All other nodes of the cluster.
     peers: BTreeSet<NodeId>,
-    /// Whether this is the only voter, so that its quarantine would stop the whole cluster.
-    sole_voter: bool,
+    /// Whether this node is the only one that votes in Raft. Quarantining it would then stop the whole cluster.
+    is_sole_voter: bool,
     /// A description of corruption that this node has found in its own stored state.
     damage: Option<String>,
-    /// Which nodes `agree` with the majority's digest and which `differ`. It is `disputed` if digests differ and there is no majority.
+    /// Lists the nodes that `agree` with the majority's digest and those that `differ` from it. Its flag `disputed` is set if the
+    /// digests differ and there is no majority.
     report: DigestReport,
 }
 
-impl DigestSample {
-    fn verdict(&self) -> DigestCheck {
+impl Comparison {
+    fn verdict(&self) -> Verdict {
         let report = &self.report;
-        if let Some(why) = self.damage.clone() {
-            return self.damaged(why);
+        if let Some(reason) = self.damage.clone() {
+            return self.verdict_for_damage(reason);
         }
-        if report.differ.contains(&self.me) {
-            let why = format!("its digest at index {} differs from the majority's", report.index);
-            return DigestCheck::Quarantine { why, from: self.sources().collect() };
+        if report.differ.contains(&self.this_node) {
+            let reason = format!("its digest at index {} differs from the majority's", report.index);
+            return Verdict::Quarantine { reason, sources: self.majority_peers().collect() };
         }
         if report.disputed {
-            return DigestCheck::Alarm(format!(
+            return Verdict::Alarm(format!(
                 "digests at index {} differ and no majority agrees",
                 report.index
             ));
         }
-        if report.agree.contains(&self.me) { DigestCheck::Matches } else { DigestCheck::Unknown }
+        if report.agree.contains(&self.this_node) { Verdict::Matches } else { Verdict::Unknown }
     }
 
-    /// Decides for a node whose stored rows are corrupt. Any peer's state is better than that. A peer cannot
-    /// pass on corrupt rows of its own, because they would not match their digest.
-    fn damaged(&self, why: String) -> DigestCheck {
-        if self.sole_voter && self.report.differ.is_empty() {
-            return DigestCheck::Alarm(format!("{why}; no other node can give its state"));
+    /// The verdict if this node's stored state is corrupt. Any peer's state is better than a corrupt one, so peers outside the
+    /// majority are sources too. If a peer's storage is corrupt as well, its copy is rejected, because the copy does not match
+    /// the digest that the peer stored with it.
+    fn verdict_for_damage(&self, reason: String) -> Verdict {
+        // The only voter keeps serving, with an alarm. The exception is when a non-voting peer has a different digest, and so
+        // offers another state to copy.
+        if self.is_sole_voter && self.report.differ.is_empty() {
+            return Verdict::Alarm(format!("{reason}; there is no other node to copy the state from"));
         }
-        let others = self.peers.iter().copied().filter(|peer| !self.report.agree.contains(peer));
-        DigestCheck::Quarantine { why, from: self.sources().chain(others).collect() }
+        let other_peers = self.peers.iter().copied().filter(|peer| !self.report.agree.contains(peer));
+        Verdict::Quarantine { reason, sources: self.majority_peers().chain(other_peers).collect() }
     }
 
-    /// The nodes that have the majority's state.
-    fn sources(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.report.agree.iter().copied().filter(|node| *node != self.me)
+    /// The peers that have the majority's state.
+    fn majority_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.report.agree.iter().copied().filter(|node| *node != self.this_node)
     }
 }
 
-fn report_quarantine(notes: &mut NodeNotes, why: &str) {
-    tracing::error!(%why, "quarantined: no reads, no agents, no leadership until the state is rebuilt");
-    notes.add(NodeNote::Quarantined, why.to_owned());
+fn report_quarantine(notes: &mut NodeNotes, reason: &str) {
+    tracing::error!(why = %reason, "this node is quarantined; it serves nothing and does not lead until its state is rebuilt");
+    notes.add(NodeNote::Quarantined, reason.to_owned());
 }
 
 /// The task that compares digests, and starts and ends this node's quarantine.
-pub(crate) struct QuarantineGuard {
+pub(crate) struct QuarantineMonitor {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
-    /// The agents' connections to this node.
+    /// The host agents' connections to this node.
     pub(crate) hub: Hub,
     pub(crate) quarantine: Quarantine,
 }
 
-impl QuarantineGuard {
+impl QuarantineMonitor {
     /// Runs until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
-        // Notes report to the cluster what happened to this node. They are queued until `flush`.
+        // A note tells the cluster what has happened to this node. Notes are queued until `flush` is called.
         let mut notes = NodeNotes::new(self.node, self.raft.clone());
-        if let Some(why) = self.quarantine.why() {
-            report_quarantine(&mut notes, &why);
-            self.enter(&why).await;
+        if let Some(reason) = self.quarantine.reason() {
+            report_quarantine(&mut notes, &reason);
+            self.start_quarantine(&reason).await;
         }
-        let mut checks = 0_u32;
+        let mut regular_count = 0_u32;
         loop {
             let pause = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                pause = self.check_once(checks, &mut notes) => pause,
+                pause = self.compare_and_flush_notes(regular_count, &mut notes) => pause,
             };
-            // Count only the regular checks, so that quick retries do not make scrubs more frequent.
-            checks = checks.wrapping_add(u32::from(pause == CHECK_INTERVAL));
+            // Count only the regular comparisons, so that quick retries do not make scrubs more frequent.
+            regular_count = regular_count.wrapping_add(u32::from(pause == CHECK_INTERVAL));
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = tokio::time::sleep(pause) => {}
@@ -213,59 +227,63 @@ impl QuarantineGuard {
         }
     }
 
-    /// Makes one comparison and returns the pause before the next. `checks` is the number of regular checks so far.
-    async fn check_once(&self, checks: u32, notes: &mut NodeNotes) -> Duration {
-        let pause = self.compare(checks, notes).await;
+    /// Calls [`Self::compare_and_act`], and then sends the queued notes.
+    async fn compare_and_flush_notes(&self, regular_count: u32, notes: &mut NodeNotes) -> Duration {
+        let pause = self.compare_and_act(regular_count, notes).await;
         notes.flush().await;
         pause
     }
 
-    async fn compare(&self, checks: u32, notes: &mut NodeNotes) -> Duration {
-        if checks % SCRUB_EVERY == SCRUB_EVERY - 1
+    /// Compares the digests once, acts on the verdict, and returns the pause before the next comparison. `regular_count` is the
+    /// number of regular comparisons so far.
+    async fn compare_and_act(&self, regular_count: u32, notes: &mut NodeNotes) -> Duration {
+        if regular_count % SCRUB_EVERY == SCRUB_EVERY - 1
             && let Err(error) = self.raft.scrub().await
         {
             tracing::warn!(%error, "the state could not be read completely");
         }
         let membership = self.raft.membership();
         let damage = self.raft.state_damage();
+        // A single node has no peer to compare with.
         if membership.members.len() <= 1 && damage.is_none() {
             return CHECK_INTERVAL;
         }
-        let sole_voter = membership.voters().all(|voter| voter == self.node);
+        let is_sole_voter = membership.voters().all(|voter| voter == self.node);
         let report = self.raft.compare_digests().await;
         let members = membership.members.iter().map(|member| member.node);
         let peers = members.filter(|node| *node != self.node).collect();
-        let sample = DigestSample { me: self.node, peers, sole_voter, damage, report };
-        match sample.verdict() {
-            DigestCheck::Matches => {
-                self.quarantine.dispute.send_replace(None);
-                self.lift();
+        let comparison = Comparison { this_node: self.node, peers, is_sole_voter, damage, report };
+        match comparison.verdict() {
+            Verdict::Matches => {
+                self.quarantine.digest_alarm.send_replace(None);
+                self.end_quarantine();
                 CHECK_INTERVAL
             }
-            DigestCheck::Unknown => RETRY_INTERVAL,
-            DigestCheck::Alarm(what) => {
-                tracing::error!(%what, "states differ");
-                self.quarantine.dispute.send_replace(Some(what));
+            Verdict::Unknown => RETRY_INTERVAL,
+            Verdict::Alarm(text) => {
+                tracing::error!(what = %text, "the replicated state has a problem that a quarantine would not repair");
+                self.quarantine.digest_alarm.send_replace(Some(text));
                 CHECK_INTERVAL
             }
-            DigestCheck::Quarantine { why, from } => {
-                self.quarantine.dispute.send_replace(None);
-                if self.quarantine.why().is_none() {
-                    report_quarantine(notes, &why);
+            Verdict::Quarantine { reason, sources } => {
+                self.quarantine.digest_alarm.send_replace(None);
+                if self.quarantine.reason().is_none() {
+                    report_quarantine(notes, &reason);
                 }
-                self.enter(&why).await;
-                self.rebuild(&from, notes).await;
+                self.start_quarantine(&reason).await;
+                self.rebuild_state(&sources, notes).await;
                 RETRY_INTERVAL
             }
         }
     }
 
-    /// Starts the quarantine: gives up leadership and disconnects all agents.
-    async fn enter(&self, why: &str) {
-        self.quarantine.why.send_replace(Some(why.to_owned()));
-        self.raft.set_may_lead(false);
-        let leads = self.raft.leadership().borrow().is_leader;
-        if leads && let Err(error) = self.raft.transfer_leadership(None).await {
+    /// Starts the quarantine: gives up leadership and disconnects all host agents.
+    async fn start_quarantine(&self, reason: &str) {
+        self.quarantine.reason.send_replace(Some(reason.to_owned()));
+        self.raft.set_willing_to_lead(false);
+        let is_leader = self.raft.leadership().borrow().is_leader;
+        // `None` lets Raft choose the next leader.
+        if is_leader && let Err(error) = self.raft.transfer_leadership(None).await {
             tracing::warn!(%error, "a quarantined node still leads");
         }
         for link in self.hub.all() {
@@ -273,12 +291,12 @@ impl QuarantineGuard {
         }
     }
 
-    /// Copies the state from the first node in `from` that can supply it.
-    async fn rebuild(&self, from: &[NodeId], notes: &mut NodeNotes) {
-        for peer in from {
+    /// Copies the state from the first node in `sources` that can supply it.
+    async fn rebuild_state(&self, sources: &[NodeId], notes: &mut NodeNotes) {
+        for peer in sources {
             match self.raft.rebuild_state_from(*peer).await {
                 Ok(index) => {
-                    self.quarantine.rebuilds.fetch_add(1, Ordering::Relaxed);
+                    self.quarantine.rebuild_count.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(index, %peer, "the state was rebuilt from a peer");
                     notes.add(NodeNote::Rebuilt, format!("it has the state of node {peer} at index {index}"));
                     return;
@@ -289,9 +307,9 @@ impl QuarantineGuard {
     }
 
     /// Ends the quarantine, if there is one. Called when a comparison finds this node in the majority.
-    fn lift(&self) {
-        if self.quarantine.why.send_replace(None).is_some() {
-            self.raft.set_may_lead(true);
+    fn end_quarantine(&self) {
+        if self.quarantine.reason.send_replace(None).is_some() {
+            self.raft.set_willing_to_lead(true);
             tracing::info!("the quarantine is over");
         }
     }
@@ -313,12 +331,12 @@ mod tests {
         }
     }
 
-    fn sample(me: u64, voters: &[u64], damage: Option<&str>, report: DigestReport) -> DigestSample {
-        let peers = voters.iter().filter(|voter| **voter != me).map(|voter| NodeId(*voter)).collect();
-        DigestSample {
-            me: NodeId(me),
+    fn comparison(this_node: u64, voters: &[u64], damage: Option<&str>, report: DigestReport) -> Comparison {
+        let peers = voters.iter().filter(|voter| **voter != this_node).map(|voter| NodeId(*voter)).collect();
+        Comparison {
+            this_node: NodeId(this_node),
             peers,
-            sole_voter: voters == [me],
+            is_sole_voter: voters == [this_node],
             damage: damage.map(str::to_owned),
             report,
         }
@@ -326,44 +344,45 @@ mod tests {
 
     #[test]
     fn p24_only_the_minority_is_quarantined_and_rebuilds_from_the_majority() {
-        let verdict_at = |me| sample(me, &[1, 2, 3], None, report(&[1, 2], &[3], false)).verdict();
-        assert_eq!(verdict_at(1), DigestCheck::Matches);
-        let DigestCheck::Quarantine { from, .. } = verdict_at(3) else { panic!("not quarantined") };
-        assert_eq!(from, [NodeId(1), NodeId(2)]);
+        let verdict_at =
+            |this_node| comparison(this_node, &[1, 2, 3], None, report(&[1, 2], &[3], false)).verdict();
+        assert_eq!(verdict_at(1), Verdict::Matches);
+        let Verdict::Quarantine { sources, .. } = verdict_at(3) else { panic!("not quarantined") };
+        assert_eq!(sources, [NodeId(1), NodeId(2)]);
     }
 
     #[test]
     fn p24_without_a_majority_there_is_an_alarm_only() {
-        let verdict = sample(1, &[1, 2, 3], None, report(&[], &[], true)).verdict();
-        assert!(matches!(verdict, DigestCheck::Alarm(_)));
+        let verdict = comparison(1, &[1, 2, 3], None, report(&[], &[], true)).verdict();
+        assert!(matches!(verdict, Verdict::Alarm(_)));
     }
 
     #[test]
-    fn p24_without_answers_the_result_is_unknown() {
-        assert_eq!(sample(1, &[1, 2, 3], None, report(&[], &[], false)).verdict(), DigestCheck::Unknown);
+    fn p24_without_digests_from_peers_the_result_is_unknown() {
+        assert_eq!(comparison(1, &[1, 2, 3], None, report(&[], &[], false)).verdict(), Verdict::Unknown);
     }
 
     #[test]
     fn p24_local_damage_is_repaired_from_any_peer_preferring_the_majority() {
-        let from = |report| match sample(3, &[1, 2, 3], Some("rows differ"), report).verdict() {
-            DigestCheck::Quarantine { from, .. } => from,
+        let sources_for = |report| match comparison(3, &[1, 2, 3], Some("rows differ"), report).verdict() {
+            Verdict::Quarantine { sources, .. } => sources,
             other => panic!("{other:?}"),
         };
-        assert_eq!(from(report(&[2, 3], &[1], false)), [NodeId(2), NodeId(1)]);
-        assert_eq!(from(report(&[], &[], true)), [NodeId(1), NodeId(2)]);
-        assert_eq!(from(report(&[], &[], false)), [NodeId(1), NodeId(2)]);
+        assert_eq!(sources_for(report(&[2, 3], &[1], false)), [NodeId(2), NodeId(1)]);
+        assert_eq!(sources_for(report(&[], &[], true)), [NodeId(1), NodeId(2)]);
+        assert_eq!(sources_for(report(&[], &[], false)), [NodeId(1), NodeId(2)]);
     }
 
     #[test]
     fn p24_the_only_voter_keeps_serving_with_an_alarm() {
-        let verdict = sample(1, &[1], Some("rows differ"), report(&[1], &[], false)).verdict();
-        assert!(matches!(verdict, DigestCheck::Alarm(_)));
+        let verdict = comparison(1, &[1], Some("rows differ"), report(&[1], &[], false)).verdict();
+        assert!(matches!(verdict, Verdict::Alarm(_)));
     }
 
     #[test]
     fn p24_a_quarantined_node_says_why_it_serves_nothing() {
-        assert_eq!(Quarantine::new(None).check(), Ok(()));
-        let found_at_the_start = Quarantine::new(Some("rows differ".to_owned()));
-        assert!(found_at_the_start.check().unwrap_err().contains("rows differ"));
+        assert_eq!(Quarantine::new(None).check_can_serve(), Ok(()));
+        let damaged_at_startup = Quarantine::new(Some("rows differ".to_owned()));
+        assert!(damaged_at_startup.check_can_serve().unwrap_err().contains("rows differ"));
     }
 }

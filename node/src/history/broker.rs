@@ -21,7 +21,7 @@ use stratavore_model::Millis;
 use crate::config::messaging::Rabbitmq;
 use crate::history::crash_point::{self, CrashPoint};
 use crate::history::endpoint;
-use crate::history::envelope::{message_id, rfc3339};
+use crate::history::envelope::{format_rfc3339, message_id};
 use crate::history::error::HistoryError;
 use crate::history::key_queues::Message;
 
@@ -34,7 +34,7 @@ const SECTION: &str = "messaging.rabbitmq";
 /// A confirm normally takes milliseconds. If none arrives for this long, the broker is reported as stuck.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Closing needs a time limit, because a broker that blocks publishers never answers it.
+/// Closing needs a time limit, because a broker that is short of memory or disk space never answers the close request.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Seconds between heartbeats: a broker that hangs is noticed within two of them.
@@ -116,8 +116,8 @@ impl Broker {
         })
     }
 
-    /// Makes all messages go to `queue` alone, through the default exchange. The header `BCC` names the queue,
-    /// so messages keep their routing keys.
+    /// Makes all messages go to `queue` alone, through the default exchange. That exchange normally takes the queue's name
+    /// from the routing key. Here the header `BCC` names the queue instead, so that messages keep their routing keys.
     pub(crate) fn for_queue(self, queue: &str) -> Self {
         Self { exchange: "".into(), queue: Some(queue.to_owned()), ..self }
     }
@@ -125,7 +125,7 @@ impl Broker {
     /// Why messages do not get through although the connection is up.
     pub(crate) fn blocked_reason(&self) -> Option<HistoryError> {
         if self.connection.status().blocked() {
-            return Some(HistoryError::stalled(
+            return Some(HistoryError::needing_operator(
                 "RabbitMQ blocks publishers: it is short of memory or disk space",
                 "clear the alarms that `rabbitmq-diagnostics alarms` lists; messages wait until then",
             ));
@@ -133,7 +133,7 @@ impl Broker {
         (!self.is_idle() && self.waiting_since.elapsed() > CONFIRM_TIMEOUT).then(no_confirms_error)
     }
 
-    /// Queues a message. It is sent while [`Self::settled`] is awaited, which also returns its outcome. Each
+    /// Queues a message. It is sent while [`Self::next_confirms`] is awaited, which also returns its outcome. Each
     /// message gets its own future, because lapin completes a publish only after writing its bytes, and
     /// messages should not wait for each other.
     pub(crate) fn publish(&mut self, message: Message) {
@@ -148,7 +148,8 @@ impl Broker {
             let key = message.routing_key.as_str().into();
             let body = message.payload.as_bytes();
             let confirm = channel.basic_publish(exchange, key, mandatory, body, properties).await?;
-            crash_point::reached(CrashPoint::Published);
+            // Tests can make the process crash here, between the publish and its confirm.
+            crash_point::crash_if_requested(CrashPoint::Published);
             Ok(Confirmed { id, message, confirmation: confirm.await? })
         }));
     }
@@ -157,7 +158,7 @@ impl Broker {
     /// the headers.
     fn properties(&self, message: &Message, id: &str) -> BasicProperties {
         let mut headers = FieldTable::default();
-        let time = rfc3339(Millis(message.occurred_at_ms));
+        let time = format_rfc3339(Millis(message.occurred_at_ms));
         let attributes = [
             ("specversion", "1.0"),
             ("id", id),
@@ -168,7 +169,7 @@ impl Broker {
         ];
         for (name, value) in attributes {
             // Each header is sent in two spellings. The CloudEvents AMQP binding prefers the underscore,
-            // which JMS selectors need, and consumers of the first release read the colon.
+            // which JMS selectors need, and consumers written for Stratavore's first release read the colon.
             for separator in ['_', ':'] {
                 headers.insert(
                     format!("cloudEvents{separator}{name}").into(),
@@ -194,14 +195,16 @@ impl Broker {
     ///
     /// # Errors
     /// The channel has failed. The outcome of all unconfirmed messages is then unknown.
-    pub(crate) async fn settled(&mut self) -> Result<Vec<Settled>, lapin::Error> {
+    pub(crate) async fn next_confirms(&mut self) -> Result<Vec<Settled>, lapin::Error> {
         poll_fn(|context| self.poll_settled(context)).await
     }
 
-    /// Collects the confirms that have arrived. The broker also confirms a message that it has returned as
-    /// unroutable (rule P28 in docs/protocol.md), and lapin may attach the returned message to any confirm of
-    /// the same AMQP frame. So returns are matched by message id, and outcomes are decided only after a pass
-    /// that finds no new confirm.
+    /// Collects the confirms that have arrived. An ack alone does not prove that a message was routed: the broker sends an
+    /// unroutable message back, and then acks it too (rule P28 in docs/protocol.md).
+    ///
+    /// One AMQP frame can confirm several messages, and lapin may attach a returned message to any of those confirms. Returned
+    /// messages are therefore matched by id. The loop polls until it finds no new confirm, so that it has seen the whole frame
+    /// before it decides any outcome.
     fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<Settled>, lapin::Error>> {
         let mut confirms_seen = Vec::new();
         loop {
@@ -270,11 +273,11 @@ impl Broker {
     }
 }
 
-/// Opens a connection and a channel, and declares the exchange. It tries each possible port in turn. `confirms`
-/// enables publisher confirms.
+/// Opens a connection and a channel, and declares the exchange. `confirms` enables publisher confirms. With TLS and the default
+/// port setting, there are two ports to try: first the standard TLS port, then the default port.
 ///
 /// # Errors
-/// See [`explain`].
+/// See [`to_history_error`].
 pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connection, Channel), HistoryError> {
     endpoint::check_host(SECTION, settings.host.as_deref().unwrap_or_default())?;
     let ca = match &settings.ca_file {
@@ -291,8 +294,8 @@ pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connect
                 .await
             {
                 Ok(Ok(opened)) => return Ok(opened),
-                Ok(Err(error)) if is_unreachable(&error) => explain(&error, settings),
-                Ok(Err(error)) => return Err(explain(&error, settings)),
+                Ok(Err(error)) if is_unreachable(&error) => to_history_error(&error, settings),
+                Ok(Err(error)) => return Err(to_history_error(&error, settings)),
                 Err(_) => unreachable_error(settings, "it does not answer"),
             };
         first_error.get_or_insert(why);
@@ -361,9 +364,9 @@ fn unreachable_error(settings: &Rabbitmq, why: &str) -> HistoryError {
 }
 
 /// Turns an error from lapin or the broker into a message and a next step for the operator.
-pub(crate) fn explain(error: &lapin::Error, settings: &Rabbitmq) -> HistoryError {
+pub(crate) fn to_history_error(error: &lapin::Error, settings: &Rabbitmq) -> HistoryError {
     let server = format!("RabbitMQ at {}", host_port(settings));
-    if let Some(problem) = endpoint::bad_certificate(SECTION, &server, &error.to_string()) {
+    if let Some(problem) = endpoint::explain_certificate_error(SECTION, &server, &error.to_string()) {
         return problem;
     }
     let refusal = match error.kind() {

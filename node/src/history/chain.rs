@@ -1,9 +1,9 @@
-//! Verifies the *audit chain*. Each event has a *link*: a hash of the event and of the previous event's link.
-//! So altering or removing an event breaks the chain. The caller feeds in events in the order of their ids.
-//! There is no I/O here.
+//! Verifies the *audit chain*, which protects the events that record the changes in the cluster. Each event has a *link*: a hash
+//! of the event and of the previous event's link. Altering or removing an event therefore breaks the chain. The caller feeds in
+//! events in the order of their ids. There is no I/O here.
 //!
-//! Events from before the chain was introduced have no link. A restore starts a new *incarnation* of the
-//! cluster, whose first event continues from the last event of the backup.
+//! Events from before the chain was introduced have no link. Restoring a backup starts a new *incarnation* of the cluster. The
+//! first event of the new incarnation continues the chain from the last event in the backup.
 
 use std::collections::VecDeque;
 
@@ -12,11 +12,11 @@ use stratavore_model::{CHAIN_START, EventId, Link, RecordedEvent};
 /// Where the chain breaks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Break {
-    /// This event differs from what the cluster wrote.
+    /// This event lacks its link, or has another link than the one that was expected for it.
     Altered(EventId),
-    /// The chain breaks after the event `after` and before the event `before`: an event between them is missing,
-    /// or one was altered. `after` is `None` at the start.
-    Missing { after: Option<EventId>, before: EventId },
+    /// The chain breaks between the events `after` and `before`. Either an event between them is missing, or `before` was
+    /// altered: a wrong link cannot tell which. `after` is `None` if no event has been verified yet.
+    Between { after: Option<EventId>, before: EventId },
 }
 
 /// The link from which the next event must continue.
@@ -25,18 +25,19 @@ enum Predecessor {
     /// Any link, because verification starts in the middle of the chain.
     Anything,
     Link(Link),
-    /// One of these links. Used for the first event of an incarnation, since it is not known exactly where
-    /// its backup ended.
+    /// One of these links. This is used for the first event of an incarnation, since it is not known exactly which event was the
+    /// last in the restored backup.
     OneOf(Vec<Link>),
 }
 
 /// The state of one verification.
 #[derive(Debug)]
-pub(crate) struct Chain {
+pub(crate) struct ChainVerifier {
     predecessor: Predecessor,
     /// Whether an event with a link has been seen. All later events must have one.
-    begun: bool,
-    /// The incarnation of the previous event or gap. It starts as `u64::MAX`, so that the first event starts no new one.
+    has_seen_link: bool,
+    /// The incarnation of the previous event or gap. It is `u64::MAX` at first, so that `starts_new_incarnation` is false for the
+    /// first event.
     incarnation: u64,
     /// Events that must still appear, in order, with the links that they must have.
     expected: VecDeque<(EventId, Option<Link>)>,
@@ -45,33 +46,33 @@ pub(crate) struct Chain {
     /// The latest event that was verified.
     pub(crate) last: Option<EventId>,
     /// How many events were verified.
-    pub(crate) events: u64,
+    pub(crate) verified_count: u64,
     /// How many events had no link, because they are older than the chain.
-    pub(crate) uncovered: u64,
+    pub(crate) unlinked_count: u64,
 }
 
-impl Chain {
-    /// Starts a verification whose first event follows `link`. With `None` it starts at or before the
-    /// beginning of the chain. `expected` lists events that must appear, with their links.
-    pub(crate) fn after(
+impl ChainVerifier {
+    /// Starts a verification whose first event follows `link`. If `link` is `None`, the first event must be the first of the
+    /// chain, or older than the chain. `expected` lists events that must appear, with their links.
+    pub(crate) fn starting_after(
         link: Option<Link>,
         expected: impl IntoIterator<Item = (EventId, Option<Link>)>,
     ) -> Self {
         Self {
             predecessor: Predecessor::Link(link.unwrap_or(CHAIN_START)),
-            begun: link.is_some(),
+            has_seen_link: link.is_some(),
             incarnation: u64::MAX,
             expected: expected.into_iter().collect(),
             first: None,
             last: None,
-            events: 0,
-            uncovered: 0,
+            verified_count: 0,
+            unlinked_count: 0,
         }
     }
 
     /// Starts a verification that accepts its first event's link unchecked.
-    pub(crate) fn anywhere(expected: impl IntoIterator<Item = (EventId, Option<Link>)>) -> Self {
-        Self { predecessor: Predecessor::Anything, ..Self::after(None, expected) }
+    pub(crate) fn starting_anywhere(expected: impl IntoIterator<Item = (EventId, Option<Link>)>) -> Self {
+        Self { predecessor: Predecessor::Anything, ..Self::starting_after(None, expected) }
     }
 
     /// Whether `id` belongs to a later incarnation than the previous event.
@@ -79,47 +80,50 @@ impl Chain {
         self.incarnation < id.incarnation
     }
 
-    /// Allows the next event to continue from one of `links`, or to begin the chain.
+    /// Allows the next event to continue from one of `links`, or to begin the chain. The caller uses this before the first event
+    /// of a new incarnation.
     pub(crate) fn allow_predecessors(&mut self, mut links: Vec<Link>) {
-        // Also allow the last link seen. `links` misses it if that incarnation ended before its progress was
-        // recorded in Postgres.
+        // Also allow the last link seen, because `links` can lack the links of the previous incarnation. The caller collects
+        // links only from the incarnations that are listed in the Postgres table `projection_cursor`. An incarnation can end
+        // before it is listed there.
         if let Predecessor::Link(last) = self.predecessor {
             links.push(last);
         }
         self.predecessor = Predecessor::OneOf(links);
     }
 
-    /// Skips a recorded gap: the events just before `before` were lost, and the last of them had `link`.
+    /// Skips a gap, a range of events that the history records as lost. `next_event` is the first event after the gap, and `link`
+    /// is the link of the last lost event.
     ///
     /// # Errors
-    /// The gap has no link although the chain has begun.
-    pub(crate) fn gap(&mut self, before: EventId, link: Option<Link>) -> Result<(), Break> {
+    /// Fails if `link` is `None` although an earlier event had a link.
+    pub(crate) fn skip_gap(&mut self, next_event: EventId, link: Option<Link>) -> Result<(), Break> {
         match link {
-            Some(link) => (self.predecessor, self.begun) = (Predecessor::Link(link), true),
-            None if self.begun => return Err(Break::Altered(before)),
+            Some(link) => (self.predecessor, self.has_seen_link) = (Predecessor::Link(link), true),
+            None if self.has_seen_link => return Err(Break::Altered(next_event)),
             None => {}
         }
-        self.incarnation = before.incarnation;
+        self.incarnation = next_event.incarnation;
         Ok(())
     }
 
     /// Verifies the next event.
     ///
     /// # Errors
-    /// The chain breaks before or at it.
-    pub(crate) fn event(&mut self, event: &RecordedEvent) -> Result<(), Break> {
+    /// Fails if the chain breaks before or at this event.
+    pub(crate) fn verify_event(&mut self, event: &RecordedEvent) -> Result<(), Break> {
         self.check_none_skipped(event.id)?;
         match event.link {
-            None if self.begun => return Err(Break::Altered(event.id)),
+            None if self.has_seen_link => return Err(Break::Altered(event.id)),
             None => {
-                self.uncovered += 1;
+                self.unlinked_count += 1;
                 self.predecessor = Predecessor::Link(CHAIN_START);
             }
             Some(link) => {
-                if !self.follows(event, &link) {
-                    return Err(Break::Missing { after: self.last, before: event.id });
+                if !self.continues_from_predecessor(event, &link) {
+                    return Err(Break::Between { after: self.last, before: event.id });
                 }
-                (self.predecessor, self.begun) = (Predecessor::Link(link), true);
+                (self.predecessor, self.has_seen_link) = (Predecessor::Link(link), true);
             }
         }
         if self.expected.front().is_some_and(|(id, _)| *id == event.id)
@@ -129,27 +133,27 @@ impl Chain {
         }
         self.first.get_or_insert(event.id);
         (self.last, self.incarnation) = (Some(event.id), event.id.incarnation);
-        self.events += 1;
+        self.verified_count += 1;
         Ok(())
     }
 
     /// Finishes the verification.
     ///
     /// # Errors
-    /// An expected event did not appear.
-    pub(crate) fn end(&self) -> Result<(), Break> {
+    /// Fails if an expected event did not appear.
+    pub(crate) fn finish(&self) -> Result<(), Break> {
         match self.expected.back() {
-            Some((missing, _)) => Err(Break::Missing { after: self.last, before: *missing }),
+            Some((missing, _)) => Err(Break::Between { after: self.last, before: *missing }),
             None => Ok(()),
         }
     }
 
-    fn follows(&self, event: &RecordedEvent, link: &Link) -> bool {
+    fn continues_from_predecessor(&self, event: &RecordedEvent, link: &Link) -> bool {
         match &self.predecessor {
             Predecessor::Anything => true,
-            Predecessor::Link(before) => event.link_after(before) == *link,
+            Predecessor::Link(previous) => event.link_after(previous) == *link,
             Predecessor::OneOf(links) => {
-                links.iter().chain([&CHAIN_START]).any(|before| event.link_after(before) == *link)
+                links.iter().chain([&CHAIN_START]).any(|previous| event.link_after(previous) == *link)
             }
         }
     }
@@ -157,7 +161,7 @@ impl Chain {
     /// Fails if an expected event should have come before `id`.
     fn check_none_skipped(&self, id: EventId) -> Result<(), Break> {
         match self.expected.front() {
-            Some((missing, _)) if *missing < id => Err(Break::Missing { after: self.last, before: id }),
+            Some((missing, _)) if *missing < id => Err(Break::Between { after: self.last, before: id }),
             _ => Ok(()),
         }
     }
@@ -170,75 +174,77 @@ mod tests {
     use stratavore_model::EventKind;
 
     /// Ten events: two without links, then eight that form a chain.
-    fn log() -> Vec<RecordedEvent> {
-        let mut before = CHAIN_START;
+    fn sample_events() -> Vec<RecordedEvent> {
+        let mut link = CHAIN_START;
         let mut events: Vec<_> = (1..=10).map(|index| event(index, EventKind::QuotaSet)).collect();
         for event in &mut events[2..] {
-            before = event.link_after(&before);
-            event.link = Some(before);
+            link = event.link_after(&link);
+            event.link = Some(link);
         }
         events
     }
 
-    fn verified(mut chain: Chain, events: &[RecordedEvent]) -> Result<Chain, Break> {
+    fn verify_all(mut chain: ChainVerifier, events: &[RecordedEvent]) -> Result<ChainVerifier, Break> {
         for event in events {
-            chain.event(event)?;
+            chain.verify_event(event)?;
         }
-        chain.end().map(|()| chain)
+        chain.finish().map(|()| chain)
     }
 
-    fn end(events: &[RecordedEvent]) -> Option<(EventId, Option<Link>)> {
+    fn expect_last(events: &[RecordedEvent]) -> Option<(EventId, Option<Link>)> {
         events.last().map(|event| (event.id, event.link))
     }
 
-    fn break_in(events: &[RecordedEvent]) -> Break {
-        verified(Chain::after(None, end(&log())), events).unwrap_err()
+    fn find_break(events: &[RecordedEvent]) -> Break {
+        verify_all(ChainVerifier::starting_after(None, expect_last(&sample_events())), events).unwrap_err()
     }
 
     #[test]
-    fn what_was_written_verifies_from_the_beginning_and_from_anywhere() {
-        let log = log();
-        let whole = verified(Chain::after(None, end(&log)), &log).unwrap();
-        assert_eq!((whole.events, whole.uncovered), (10, 2));
-        for at in 0..log.len() {
-            verified(Chain::anywhere(end(&log)), &log[at..]).unwrap();
+    fn an_intact_chain_verifies_from_any_starting_point() {
+        let events = sample_events();
+        let whole = verify_all(ChainVerifier::starting_after(None, expect_last(&events)), &events).unwrap();
+        assert_eq!((whole.verified_count, whole.unlinked_count), (10, 2));
+        for start in 0..events.len() {
+            verify_all(ChainVerifier::starting_anywhere(expect_last(&events)), &events[start..]).unwrap();
         }
-        verified(Chain::after(log[4].link, end(&log)), &log[5..]).unwrap();
+        verify_all(ChainVerifier::starting_after(events[4].link, expect_last(&events)), &events[5..])
+            .unwrap();
     }
 
+    /// `i15` is the number of the invariant that this test checks.
     #[test]
-    fn i15_altered_deleted_exchanged_and_cut_events_are_found() {
-        let log = log();
-        let id = |at: usize| log[at].id;
-        let mut changed = log.clone();
+    fn i15_altering_deleting_swapping_or_cutting_off_events_is_detected() {
+        let events = sample_events();
+        let id = |index: usize| events[index].id;
+        let mut changed = events.clone();
         changed[5].reason = "another".into();
-        assert_eq!(break_in(&changed), Break::Missing { after: Some(id(4)), before: id(5) });
-        let mut changed = log.clone();
+        assert_eq!(find_break(&changed), Break::Between { after: Some(id(4)), before: id(5) });
+        let mut changed = events.clone();
         changed[5].link = None;
-        assert_eq!(break_in(&changed), Break::Altered(id(5)));
-        let mut changed = log.clone();
+        assert_eq!(find_break(&changed), Break::Altered(id(5)));
+        let mut changed = events.clone();
         changed.remove(5);
-        assert_eq!(break_in(&changed), Break::Missing { after: Some(id(4)), before: id(6) });
-        let mut changed = log.clone();
+        assert_eq!(find_break(&changed), Break::Between { after: Some(id(4)), before: id(6) });
+        let mut changed = events.clone();
         changed.swap(5, 7);
-        assert_eq!(break_in(&changed), Break::Missing { after: Some(id(4)), before: id(7) });
-        assert_eq!(break_in(&log[..9]), Break::Missing { after: Some(id(8)), before: id(9) });
-        assert_eq!(break_in(&log[3..]), Break::Missing { after: None, before: id(3) });
+        assert_eq!(find_break(&changed), Break::Between { after: Some(id(4)), before: id(7) });
+        assert_eq!(find_break(&events[..9]), Break::Between { after: Some(id(8)), before: id(9) });
+        assert_eq!(find_break(&events[3..]), Break::Between { after: None, before: id(3) });
     }
 
     #[test]
     fn the_chain_continues_after_a_recorded_gap_and_after_a_restore() {
-        let log = log();
-        let mut chain = verified(Chain::after(None, None), &log[..4]).unwrap();
-        chain.gap(log[7].id, log[6].link).unwrap();
-        chain.event(&log[7]).unwrap();
-        assert_eq!(chain.gap(log[8].id, None), Err(Break::Altered(log[8].id)));
+        let events = sample_events();
+        let mut chain = verify_all(ChainVerifier::starting_after(None, None), &events[..4]).unwrap();
+        chain.skip_gap(events[7].id, events[6].link).unwrap();
+        chain.verify_event(&events[7]).unwrap();
+        assert_eq!(chain.skip_gap(events[8].id, None), Err(Break::Altered(events[8].id)));
         let mut restored = event(6, EventKind::ClusterRecovered);
         restored.id.incarnation = 2;
-        restored.link = Some(restored.link_after(&log[4].link.unwrap()));
-        let mut chain = verified(Chain::after(None, None), &log).unwrap();
+        restored.link = Some(restored.link_after(&events[4].link.unwrap()));
+        let mut chain = verify_all(ChainVerifier::starting_after(None, None), &events).unwrap();
         assert!(chain.starts_new_incarnation(restored.id));
-        chain.allow_predecessors(vec![log[4].link.unwrap()]);
-        chain.event(&restored).unwrap();
+        chain.allow_predecessors(vec![events[4].link.unwrap()]);
+        chain.verify_event(&restored).unwrap();
     }
 }

@@ -1,8 +1,12 @@
-//! On-demand operations on Postgres and RabbitMQ: the connection checks behind `stratavore test`, `stratavore
-//! health` and `--config-check`, a lookup for `restore`, and `stratavore history rebuild`.
+//! On-demand operations on Postgres and RabbitMQ, the servers to which the cluster exports its *history*, the record of its
+//! events:
 //!
-//! The leader copies (*projects*) events into Postgres, and stores its position there in a *cursor* row. The
-//! cluster's *incarnation* is a counter that each restore raises.
+//! - the connection checks behind `stratavore test`, `stratavore health` and the node's `--config-check` option;
+//! - choosing an incarnation when the cluster is restored from a backup;
+//! - `stratavore history rebuild`.
+//!
+//! The Raft leader copies (*projects*) events into Postgres, and records how far it has got in a *cursor*, a row in Postgres.
+//! The cluster's *incarnation* is a counter that each restore raises. It is part of every event id.
 
 use std::time::Duration;
 
@@ -11,10 +15,10 @@ use stratavore_raft::Handle;
 use crate::config::Config;
 use crate::history::History;
 use crate::history::broker::Broker;
-use crate::history::database::{Database, Fault};
+use crate::history::database::{Database, OperationError};
 use crate::history::error::HistoryError;
 use crate::history::projector::Projector;
-use crate::history::schema::{self, NEWEST};
+use crate::history::schema::{self, NEWEST_VERSION};
 use crate::history::store;
 use crate::program::exit::{Code, Failure};
 
@@ -24,8 +28,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The result of checking one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Finding {
-    /// Not configured.
-    Off(String),
+    /// The server is not configured. The text says what that means for the user.
+    NotConfigured(String),
+    /// The check has passed. The text describes the server's state.
     Healthy(String),
     Failed(HistoryError),
 }
@@ -33,36 +38,37 @@ pub(crate) enum Finding {
 /// Checks the servers that a configuration names, for `--config-check`; returns one line per finding.
 ///
 /// # Errors
-/// [`Code::Usage`] with everything that is wrong with them.
-pub async fn servers(config: &Config) -> Result<String, Failure> {
+/// Fails with [`Code::Usage`] and a message that lists every problem found.
+pub async fn check_servers(config: &Config) -> Result<String, Failure> {
+    // `History::new` also sets up Prometheus metrics, which is the only step of it that can fail.
     let history = History::new(config).map_err(|error| Failure::generic("a metric is not valid", &error))?;
     let findings =
         [("database", history.check_database().await), ("messaging", history.check_messaging().await)];
     let (mut lines, mut problems) = (String::new(), Vec::new());
     for (name, finding) in findings {
         match finding {
-            Finding::Off(_) => {}
+            Finding::NotConfigured(_) => {}
             Finding::Healthy(message) => lines.push_str(&format!("{name}: {message}\n")),
             Finding::Failed(problem) => problems.push((format!("{name}: {}", problem.what), problem.next)),
         }
     }
-    // The error lists all problems, with the advice (`next`) of the first.
-    let Some((_, next)) = problems.first() else { return Ok(lines) };
-    let next = next.clone();
-    let what: Vec<String> = problems.into_iter().map(|(what, _)| what).collect();
-    Err(Failure::saying(Code::Usage, what.join("; "), next))
+    // The error lists all problems, with the advice of the first one.
+    let Some((_, advice)) = problems.first() else { return Ok(lines) };
+    let advice = advice.clone();
+    let messages: Vec<String> = problems.into_iter().map(|(message, _)| message).collect();
+    Err(Failure::from_message(Code::Usage, messages.join("; "), advice))
 }
 
-/// Returns one more than the highest incarnation of this cluster that Postgres has seen, so that two restores of one
-/// backup get different event ids. Returns 0 if Postgres is unavailable, since a restore must not depend on
-/// it.
+/// Returns one more than the highest incarnation of this cluster that Postgres has seen. A restore uses at least this
+/// incarnation, so that restoring the same backup twice does not repeat event ids. Returns 0 if Postgres is unavailable, since
+/// a restore must work without Postgres.
 pub(crate) async fn unused_incarnation(config: &Config, cluster: &str) -> u64 {
     let settings = &config.database.postgresql;
     if !settings.is_configured() {
         return 0;
     }
     let lookup = Box::pin(async {
-        let cursors = store::cursors(&mut Database::connect(settings).await.ok()?).await.ok()?;
+        let cursors = store::read_cursors(&mut Database::connect(settings).await.ok()?).await.ok()?;
         cursors.iter().filter(|row| row.cluster == cluster).map(|row| row.incarnation + 1).max()
     });
     tokio::time::timeout(CHECK_TIMEOUT, lookup).await.ok().flatten().unwrap_or(0)
@@ -73,22 +79,24 @@ impl History {
     pub(crate) async fn check_database(&self) -> Finding {
         let settings = &self.settings.postgresql;
         if !settings.is_configured() {
-            return Finding::Off("the cluster's own event log serves history".to_owned());
+            return Finding::NotConfigured("history is read from the cluster's own event log".to_owned());
         }
         let check = Box::pin(async {
             let mut database = Database::connect(settings).await?;
-            let mut description = match schema::version(&mut database, settings).await? {
-                version @ schema::OF_FIRST_RELEASE.. => {
-                    format!("connected, serves history, schema version {version}")
+            let mut description = match schema::read_version(&mut database, settings).await? {
+                // History queries work with the schema of Stratavore's first release, and with every later one.
+                version @ schema::FIRST_RELEASE_VERSION.. => {
+                    format!("connected, answers history queries, schema version {version}")
                 }
                 version => format!(
-                    "connected, schema version {version} of {NEWEST}: the leader brings it up to date"
+                    "connected, schema version {version} of {NEWEST_VERSION}: the leader will migrate it"
                 ),
             };
             schema::check_ddl_rights(&mut database, settings).await?;
-            description.extend(database.without_tls.as_ref().map(|why| format!("; {why}")));
+            // If the TLS handshake failed and the connection fell back to plain text, add the reason to the description.
+            description.extend(database.tls_error.as_ref().map(|reason| format!("; {reason}")));
             database.close().await;
-            Ok::<_, Fault>(description)
+            Ok::<_, OperationError>(description)
         });
         match tokio::time::timeout(CHECK_TIMEOUT, check).await {
             Ok(Ok(description)) => Finding::Healthy(description),
@@ -101,24 +109,24 @@ impl History {
     pub(crate) async fn check_messaging(&self) -> Finding {
         let settings = &self.settings.rabbitmq;
         if !settings.is_configured() {
-            return Finding::Off("events are not published".to_owned());
+            return Finding::NotConfigured("events are not published".to_owned());
         }
         // The cluster id and the event source are left empty, because nothing is published.
         match Broker::connect(settings, String::new(), String::new()).await {
             Ok(broker) => {
                 broker.close().await;
-                Finding::Healthy(format!("connected, exchange {} is there", settings.exchange))
+                Finding::Healthy(format!("connected, exchange {} exists", settings.exchange))
             }
             Err(problem) => Finding::Failed(problem),
         }
     }
 
-    /// Has the tables in Postgres refilled from the replicated state. `take_over` allows taking the database
-    /// from another copy of this cluster. `caught_up` resolves to true once this node has applied everything
-    /// that is committed.
+    /// Asks for the tables in Postgres to be refilled from the replicated state. The database might belong to another copy of
+    /// this cluster, such as one restored from the same backup; `take_over` allows this cluster to claim it anyway. `caught_up`
+    /// resolves to true once this node has applied every committed Raft entry.
     ///
     /// # Errors
-    /// What is wrong with the settings or the server, or that there is no history yet.
+    /// Fails if the settings are wrong, if Postgres reports an error, or if Postgres has no history of this cluster yet.
     pub(crate) async fn rebuild(
         &self,
         raft: &Handle,
@@ -128,20 +136,20 @@ impl History {
         let settings = &self.settings.postgresql;
         if !settings.is_configured() {
             return Err(HistoryError::new(
-                "history is not projected here",
+                "this node is not configured to copy history to Postgres",
                 "set database.postgresql.host on every node",
             ));
         }
         let projector = Projector::new(self, raft.clone());
-        let connected = Box::pin(projector.connect()).await.map_err(|fault| fault.explain(settings))?;
-        // Catch up only after `connect` has read the cursor. A lagging node would mistake its own leader's rows for
-        // those of another copy of the cluster.
+        let connection = Box::pin(projector.connect()).await.map_err(|fault| fault.explain(settings))?;
+        // Catch up only after `connect` has read the cursor, so that this node knows every event that the cursor covers.
+        // Otherwise a lagging node would mistake rows written by its own leader for those of another copy of the cluster.
         if !caught_up.await {
             return Err(HistoryError::new(
-                "no quorum confirms this node's history",
-                "look at `stratavore cluster status`",
+                "cannot confirm with a quorum that this node is up to date",
+                "run `stratavore cluster status`",
             ));
         }
-        Box::pin(projector.rebuild(connected, take_over)).await.map_err(|fault| fault.explain(settings))
+        Box::pin(projector.rebuild(connection, take_over)).await.map_err(|fault| fault.explain(settings))
     }
 }

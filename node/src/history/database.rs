@@ -1,7 +1,8 @@
-//! A connection to Postgres, and the translation of its errors into advice for the operator.
+//! A connection to the Postgres server to which the cluster exports its events, and the translation of Postgres errors into
+//! advice for the operator.
 //!
-//! The connection keeps no session state, because a connection pooler may give each transaction a different
-//! session. So every statement is unnamed, and every transaction sets its own options.
+//! The code relies on no state in the Postgres session, because a connection pooler such as PgBouncer might run each transaction
+//! in a different session. For that reason no prepared statement is reused, and every transaction sets its own options.
 
 use std::io;
 use std::sync::Once;
@@ -15,17 +16,17 @@ use crate::history::error::HistoryError;
 use crate::history::{endpoint, sql};
 
 /// The section of the configuration that error messages refer to.
-const SECTION: &str = "database.postgresql";
+const CONFIG_SECTION: &str = "database.postgresql";
 
 /// The time limit for connecting, after which the server counts as unavailable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// If a transaction takes longer than this, the server is assumed to be dead.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Begins a transaction with server-side time limits, so that its locks are released if this node dies. A
-/// normal transaction takes milliseconds.
-const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = '30s'; \
+/// The SQL that begins a transaction. It sets time limits on the server, so that the transaction's locks are released if this
+/// node dies. The limits are generous: a normal transaction takes milliseconds.
+const BEGIN_SQL: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = '30s'; \
     SET LOCAL idle_in_transaction_session_timeout = '30s';";
 
 pub(crate) type Statement = sqlx::query::Query<'static, Postgres, PgArguments>;
@@ -39,18 +40,18 @@ pub(crate) fn statement(sql: impl SqlSafeStr) -> Statement {
 pub(crate) struct Database {
     connection: PgConnection,
     /// The SQL that begins each transaction.
-    begin: String,
-    /// Why `tls: prefer` continued without TLS although the server offers it.
-    pub(crate) without_tls: Option<HistoryError>,
+    begin_sql: String,
+    /// Set if the TLS handshake failed and the connection fell back to plaintext, as the setting `tls: prefer` allows.
+    pub(crate) tls_error: Option<HistoryError>,
 }
 
 impl Database {
     /// Connects to the configured server, and refuses a read-only replica.
     ///
     /// # Errors
-    /// What is wrong with the settings or the server.
+    /// Fails if the settings are invalid or the server cannot be used.
     pub(crate) async fn connect(settings: &Postgresql) -> Result<Self, HistoryError> {
-        let options = options(settings).await?;
+        let options = connect_options(settings).await?;
         let opening = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Self::open(options, settings)));
         match opening.await.map_err(|_| timeout_error(settings))? {
             Ok((database, true)) => Ok(database),
@@ -65,41 +66,44 @@ impl Database {
     /// Connects, and returns the connection and whether the server is a primary.
     async fn open(options: PgConnectOptions, settings: &Postgresql) -> Result<(Self, bool), sqlx::Error> {
         static WARNED: Once = Once::new();
-        let (connection, without_tls) = match PgConnection::connect_with(&options).await {
+        let (connection, tls_error) = match PgConnection::connect_with(&options).await {
             Err(error) if settings.tls == Tls::Prefer && is_tls_error(&error) => {
-                let why = explain(&error, settings);
-                let plain = PgConnection::connect_with(&options.ssl_mode(PgSslMode::Disable)).await;
-                // If the server refuses plaintext (code 28000), report the TLS error, which is the one to
-                // fix.
-                let plain =
-                    plain.map_err(|second| if has_code(&second, "28000") { error } else { second })?;
-                WARNED.call_once(|| tracing::warn!("going on without TLS, as `tls: prefer` allows: {why}"));
-                (plain, Some(why))
+                let tls_error = explain(&error, settings);
+                let plaintext = PgConnection::connect_with(&options.ssl_mode(PgSslMode::Disable)).await;
+                // If the server refuses plaintext (code 28000), report the TLS error, because that is what the operator must fix.
+                let plaintext = plaintext.map_err(|plaintext_error| {
+                    if has_code(&plaintext_error, "28000") { error } else { plaintext_error }
+                })?;
+                WARNED.call_once(|| {
+                    tracing::warn!("going on without TLS, as `tls: prefer` allows: {tls_error}")
+                });
+                (plaintext, Some(tls_error))
             }
             connected => (connected?, None),
         };
-        let mut database = Self { connection, begin: BEGIN.to_owned(), without_tls };
-        let server = database.row(statement(sql::SERVER)).await?;
-        // Column 0 says whether the server accepts writes. Column 1 is the quoted name of the schema that has the tables.
-        if let Some(quoted) = server.try_get::<Option<String>, _>(1)? {
-            database.begin.push_str(&format!("SET LOCAL search_path = {quoted};"));
+        let mut database = Self { connection, begin_sql: BEGIN_SQL.to_owned(), tls_error };
+        let server_info = database.fetch_row(statement(sql::WRITABLE_AND_SCHEMA)).await?;
+        // Column 0 says whether the server accepts writes. Column 1 is the quoted name of the schema with Stratavore's tables.
+        if let Some(quoted_schema) = server_info.try_get::<Option<String>, _>(1)? {
+            database.begin_sql.push_str(&format!("SET LOCAL search_path = {quoted_schema};"));
         }
-        Ok((database, server.try_get(0)?))
+        Ok((database, server_info.try_get(0)?))
     }
 
-    /// For writes that may be lost when the server dies: commits do not wait for the disk.
-    pub(crate) fn without_sync(mut self) -> Self {
-        self.begin.push_str("SET LOCAL synchronous_commit = off;");
+    /// Makes commits return without waiting for the server's disk. Use this only for writes whose loss in a server crash is
+    /// acceptable.
+    pub(crate) fn with_asynchronous_commit(mut self) -> Self {
+        self.begin_sql.push_str("SET LOCAL synchronous_commit = off;");
         self
     }
 
-    /// Begins a transaction, and runs the extra `SET LOCAL` statements in `settings`, which may be empty.
-    pub(crate) async fn begin(&mut self, settings: &str) -> Result<Transaction<'_, Postgres>, sqlx::Error> {
-        self.connection.begin_with(AssertSqlSafe(format!("{}{settings}", self.begin))).await
+    /// Begins a transaction, and runs the extra `SET LOCAL` statements in `extra_sql`, if there are any.
+    pub(crate) async fn begin(&mut self, extra_sql: &str) -> Result<Transaction<'_, Postgres>, sqlx::Error> {
+        self.connection.begin_with(AssertSqlSafe(format!("{}{extra_sql}", self.begin_sql))).await
     }
 
     /// Runs one statement as a transaction, within a time limit.
-    pub(crate) async fn rows(&mut self, statement: Statement) -> Result<Vec<PgRow>, sqlx::Error> {
+    pub(crate) async fn fetch_rows(&mut self, statement: Statement) -> Result<Vec<PgRow>, sqlx::Error> {
         with_timeout(Box::pin(async {
             let mut tx = self.begin("").await?;
             let rows = statement.fetch_all(&mut *tx).await?;
@@ -109,9 +113,9 @@ impl Database {
         .await
     }
 
-    /// As [`Self::rows`], for a statement that returns one row.
-    pub(crate) async fn row(&mut self, statement: Statement) -> Result<PgRow, sqlx::Error> {
-        self.rows(statement).await?.pop().ok_or(sqlx::Error::RowNotFound)
+    /// Like [`Self::fetch_rows`], for a statement that returns one row.
+    pub(crate) async fn fetch_row(&mut self, statement: Statement) -> Result<PgRow, sqlx::Error> {
+        self.fetch_rows(statement).await?.pop().ok_or(sqlx::Error::RowNotFound)
     }
 
     /// Closes the connection cleanly, so that the server logs no error.
@@ -121,61 +125,63 @@ impl Database {
 }
 
 /// Adds a time limit to a database call. The driver sets no TCP keepalive, so a dead server would otherwise
-/// block it for ever.
+/// block the call for ever.
 pub(crate) async fn with_timeout<T>(
     call: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, sqlx::Error> {
-    tokio::time::timeout(ANSWER_TIMEOUT, call).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    tokio::time::timeout(TRANSACTION_TIMEOUT, call)
+        .await
+        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// An error from the driver, or one that already has its message for the operator.
+/// Either a raw error from the driver, or an error that already has its message for the operator.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum OperationError {
     Driver(sqlx::Error),
-    HistoryError(HistoryError),
+    Explained(HistoryError),
 }
 
-impl From<sqlx::Error> for Fault {
+impl From<sqlx::Error> for OperationError {
     fn from(error: sqlx::Error) -> Self {
         Self::Driver(error)
     }
 }
 
-impl From<HistoryError> for Fault {
-    fn from(problem: HistoryError) -> Self {
-        Self::HistoryError(problem)
+impl From<HistoryError> for OperationError {
+    fn from(error: HistoryError) -> Self {
+        Self::Explained(error)
     }
 }
 
-impl Fault {
+impl OperationError {
     pub(crate) fn explain(self, settings: &Postgresql) -> HistoryError {
         match self {
             Self::Driver(error) => explain(&error, settings),
-            Self::HistoryError(problem) => problem,
+            Self::Explained(error) => error,
         }
     }
 }
 
-pub(crate) fn permission_error(settings: &Postgresql, why: &str) -> HistoryError {
-    HistoryError::stalled(
-        format!("user {:?} may not do that in database {}: {why}", settings.user, settings.database),
+pub(crate) fn permission_error(settings: &Postgresql, reason: &str) -> HistoryError {
+    HistoryError::needing_operator(
+        format!("user {:?} lacks a privilege in database {}: {reason}", settings.user, settings.database),
         "make that user the owner of the database and of its tables",
     )
 }
 
-async fn options(settings: &Postgresql) -> Result<PgConnectOptions, HistoryError> {
+async fn connect_options(settings: &Postgresql) -> Result<PgConnectOptions, HistoryError> {
     let host = settings.host.as_deref().unwrap_or_default();
-    endpoint::check_host(SECTION, host)?;
+    endpoint::check_host(CONFIG_SECTION, host)?;
     let (mode, ca_file) = match (settings.tls, &settings.ca_file) {
         (Tls::Prefer, _) => (PgSslMode::Prefer, None),
         (Tls::Off, _) => (PgSslMode::Disable, None),
         (Tls::Require, None) => (PgSslMode::Require, None),
-        // As in libpq: a user who names a CA expects it to be used.
+        // As in libpq: if a CA file is configured, `require` also verifies the server's certificate against it.
         (Tls::Require, Some(file)) => (PgSslMode::VerifyCa, Some(file)),
         (Tls::Verify, file) => (PgSslMode::VerifyFull, file.as_ref()),
     };
     let ca = match ca_file {
-        Some(file) => Some(endpoint::read_ca(SECTION, file).await?),
+        Some(file) => Some(endpoint::read_ca(CONFIG_SECTION, file).await?),
         None => None,
     };
     let options = PgConnectOptions::new_without_pgpass()
@@ -215,10 +221,10 @@ fn host_port(settings: &Postgresql) -> String {
     format!("{}:{}", settings.host.as_deref().unwrap_or_default(), settings.port)
 }
 
-fn unreachable_error(settings: &Postgresql, why: &str) -> HistoryError {
+fn unreachable_error(settings: &Postgresql, reason: &str) -> HistoryError {
     HistoryError::new(
-        format!("no Postgres server at {}: {why}", host_port(settings)),
-        "start it, or correct database.postgresql.host and .port; the cluster runs on and catches up later",
+        format!("no Postgres server at {}: {reason}", host_port(settings)),
+        "start it, or correct database.postgresql.host and .port; the cluster keeps running and sends the missed events later",
     )
 }
 
@@ -227,19 +233,21 @@ pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> HistoryErro
     match error {
         error if is_tls_error(error) => {
             let server = format!("Postgres at {}", host_port(settings));
-            endpoint::bad_certificate(SECTION, &server, &error.to_string()).unwrap_or_else(|| {
-                HistoryError::new(
-                    format!("no TLS with {server}: {error}"),
-                    "correct database.postgresql.tls and .ca_file",
-                )
-            })
+            endpoint::explain_certificate_error(CONFIG_SECTION, &server, &error.to_string()).unwrap_or_else(
+                || {
+                    HistoryError::new(
+                        format!("no TLS with {server}: {error}"),
+                        "correct database.postgresql.tls and .ca_file",
+                    )
+                },
+            )
         }
         sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut => timeout_error(settings),
         sqlx::Error::Io(error) => unreachable_error(settings, &error.to_string()),
         sqlx::Error::Database(error) => explain_refusal(error.downcast_ref::<PgDatabaseError>(), settings),
         error => HistoryError::new(
             format!("Postgres at {} cannot be used: {error}", host_port(settings)),
-            "see the server's log; the cluster runs on and catches up later",
+            "see the server's log; the cluster keeps running and sends the missed events later",
         ),
     }
 }
@@ -247,7 +255,7 @@ pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> HistoryErro
 /// Explains an error that the server has sent, by its SQLSTATE code.
 fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryError {
     let (user, database) = (&settings.user, &settings.database);
-    let (what, next) = match error.code() {
+    let (message, next_step) = match error.code() {
         "28P01" => (
             format!("Postgres refuses the password of user {user:?}"),
             "correct database.postgresql.password; it usually comes from STRATAVORE_DB_PASSWORD",
@@ -255,11 +263,11 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
         // This code also covers an unknown user, and a plaintext connection to a server that requires TLS.
         "28000" => (
             format!("Postgres does not let user {user:?} in: {}", error.message()),
-            "set database.postgresql.tls: require if it wants encryption, else see its pg_hba.conf",
+            "set database.postgresql.tls: require if the server demands encryption; otherwise check its pg_hba.conf",
         ),
         "3D000" => (
             format!("there is no database {database} at {}", host_port(settings)),
-            "create it (createdb), or correct database.postgresql.database",
+            "run `createdb` to create it, or correct database.postgresql.database",
         ),
         // Insufficient privilege.
         "42501" => return permission_error(settings, error.message()),
@@ -270,12 +278,12 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
                 host_port(settings),
                 error.message()
             ),
-            "check user, password and database there; PgBouncer needs pool_mode transaction or session",
+            "check the user, password and database on that server; PgBouncer needs pool_mode transaction or session",
         ),
         // A lock or a statement has timed out.
         "55P03" | "57014" => (
             format!("Postgres at {} takes too long: {}", host_port(settings), error.message()),
-            "look in pg_stat_activity for a session that holds a lock; the cluster runs on and catches up later",
+            "check pg_stat_activity for a session that holds a lock; the cluster keeps running and sends the missed events later",
         ),
         "25006" => (
             format!("Postgres at {} does not accept writes: {}", host_port(settings), error.message()),
@@ -284,12 +292,12 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
         // The server is starting, is shutting down, or has too many connections.
         "57P03" | "57P01" | "53300" => (
             format!("Postgres at {} is not ready: {}", host_port(settings), error.message()),
-            "wait; the cluster runs on and catches up later",
+            "wait; the cluster keeps running and sends the missed events later",
         ),
         code => (
-            format!("Postgres refuses ({code}): {}", error.message()),
-            "see the server's log; the cluster runs on and catches up later",
+            format!("Postgres reports error {code}: {}", error.message()),
+            "see the server's log; the cluster keeps running and sends the missed events later",
         ),
     };
-    HistoryError::new(what, next)
+    HistoryError::new(message, next_step)
 }

@@ -1,5 +1,5 @@
-//! Builds the RabbitMQ message for an event: its routing key, its id, its CloudEvents attributes and its JSON
-//! body. The result depends only on the event, so a repeated message is identical.
+//! Builds the RabbitMQ message for a cluster event: the routing key, the message id, the CloudEvents attributes and the JSON
+//! body. The result depends only on the event, so a message that is sent again is identical to the first.
 
 use serde::Serialize;
 use stratavore_model::{ClusterId, EventId, EventKind, Millis, RecordedEvent};
@@ -7,7 +7,7 @@ use stratavore_model::{ClusterId, EventId, EventKind, Millis, RecordedEvent};
 /// The severity in the routing key of every alert.
 const ALERT_SEVERITY: &str = "warning";
 
-/// One message, as it is stored until the broker has confirmed it.
+/// A message body with the data needed to publish it. It is stored in this form until RabbitMQ has confirmed the message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) routing_key: String,
@@ -25,11 +25,14 @@ pub(crate) struct Envelope {
 struct Body<'a> {
     id: String,
     index: u64,
+    /// The event's number among the events of the Raft log entry at `index`.
     ordinal: u32,
     time: String,
     r#type: &'static str,
     project: Option<&'a str>,
+    /// A runner is a command that the cluster runs.
     runner: Option<&'a str>,
+    /// Identifies one start of the runner.
     epoch: Option<String>,
     host: Option<String>,
     reason: &'a str,
@@ -37,13 +40,13 @@ struct Body<'a> {
 }
 
 impl Envelope {
-    pub(crate) fn of(event: &RecordedEvent) -> Self {
+    pub(crate) fn from_event(event: &RecordedEvent) -> Self {
         let host_name = event.host_name.as_ref().map(ToString::to_string);
         let body = Body {
             id: event.id.to_string(),
             index: event.id.index,
             ordinal: event.id.ordinal,
-            time: rfc3339(event.at),
+            time: format_rfc3339(event.at),
             r#type: event.kind.as_str(),
             project: event.project.as_ref().map(|project| project.as_str()),
             runner: event.runner.as_ref().map(|runner| runner.as_str()),
@@ -64,17 +67,18 @@ impl Envelope {
     }
 }
 
-/// The message id. It is the same on every attempt and node, so consumers can detect duplicates (rule P28).
+/// The message id. It is the same on every attempt and node, so consumers can detect duplicates (rule P28). A restore
+/// of the cluster can reuse log indexes, but it raises `id.incarnation`, so the message id stays unique.
 pub(crate) fn message_id(cluster: &str, id: EventId) -> String {
     format!("{cluster}/{}/{}/{}", id.incarnation, id.index, id.ordinal)
 }
 
 /// CloudEvents `source` of all this cluster's messages.
-pub(crate) fn source(cluster: ClusterId) -> String {
+pub(crate) fn cloud_events_source(cluster: ClusterId) -> String {
     format!("/stratavore/{cluster}")
 }
 
-/// The routing key: the event's type followed by its project, or else its host, as in `runner.started.web`.
+/// The routing key: the event's type followed by its project, as in `runner.started.web`, or by its host if it has no project.
 /// An alert has its severity in place of the project.
 pub(crate) fn routing_key(event: &RecordedEvent) -> String {
     let kind = event.kind.as_str();
@@ -98,8 +102,8 @@ fn order_key(event: &RecordedEvent) -> String {
     }
 }
 
-/// Formats a time as RFC 3339, with all three decimals.
-pub(crate) fn rfc3339(at: Millis) -> String {
+/// Formats a time as RFC 3339, always with three decimals for the seconds.
+pub(crate) fn format_rfc3339(at: Millis) -> String {
     let timestamp = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     timestamp.map_or_else(String::new, |time| format!("{time:.3}"))
 }
@@ -110,7 +114,7 @@ mod tests {
     use crate::history::sample::event;
 
     #[test]
-    fn routing_keys_are_those_users_know() {
+    fn a_routing_key_is_the_type_followed_by_the_project_host_or_severity() {
         let mut started = event(5, EventKind::RunnerStarted);
         started.project = Some("web".parse().unwrap());
         assert_eq!(routing_key(&started), "runner.started.web");
@@ -136,13 +140,13 @@ mod tests {
     #[test]
     fn p28_a_message_is_the_same_bytes_every_time() {
         let event = RecordedEvent { at: Millis(1_700_000_000_000), ..event(7, EventKind::QuotaSet) };
-        let one = Envelope::of(&event);
-        assert_eq!(one, Envelope::of(&event));
+        let envelope = Envelope::from_event(&event);
+        assert_eq!(envelope, Envelope::from_event(&event));
         assert_eq!(
-            one.payload,
+            envelope.payload,
             r#"{"id":"1.7.0","index":7,"ordinal":0,"time":"2023-11-14T22:13:20.000Z","type":"quota.set","project":null,"runner":null,"epoch":null,"host":null,"reason":"","actor":"system"}"#
         );
-        assert_eq!(one.kind, "dev.stratavore.quota.set.v1");
+        assert_eq!(envelope.kind, "dev.stratavore.quota.set.v1");
         assert_eq!(message_id("c", event.id), "c/1/7/0");
     }
 }

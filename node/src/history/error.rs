@@ -1,5 +1,5 @@
-//! Errors in talking to Postgres or RabbitMQ, which receive the cluster's event history. They are worded so that an operator can act on
-//! them, and never contain a password.
+//! Errors from Postgres and RabbitMQ, which receive the cluster's event history. The errors are worded so that an operator can
+//! act on them, and never contain a password.
 
 use std::fmt;
 
@@ -11,17 +11,17 @@ pub(crate) struct HistoryError {
     /// What the operator should do next.
     pub(crate) next: String,
     /// Whether retrying cannot help, so that an operator must act.
-    pub(crate) stalled: bool,
+    pub(crate) needs_operator: bool,
 }
 
 impl HistoryError {
     pub(crate) fn new(what: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { what: what.into(), next: next.into(), stalled: false }
+        Self { what: what.into(), next: next.into(), needs_operator: false }
     }
 
-    /// An error that only a person can resolve.
-    pub(crate) fn stalled(what: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { stalled: true, ..Self::new(what, next) }
+    /// An error that only an operator can resolve.
+    pub(crate) fn needing_operator(what: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { needs_operator: true, ..Self::new(what, next) }
     }
 }
 

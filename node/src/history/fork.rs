@@ -1,69 +1,81 @@
-//! Lets this cluster take over a Postgres database whose events come from another copy of the cluster, as
-//! after a restore (rule P27 in docs/protocol.md). It finds the *fork*, the last event that both histories
-//! share, and marks the other history's later rows as *abandoned*. Rows whose ids this cluster needs are
-//! *displaced*: moved to the table `displaced_events`.
+//! Lets this cluster take over a Postgres database that holds a different history of events (rule P27 in docs/protocol.md). That
+//! happens after a restore from a backup: the original cluster has written events to Postgres that the restored cluster never
+//! had. A takeover finds the *fork*, the last event that both histories share, and marks the other history's later rows as
+//! *abandoned*.
 //!
-//! An event id has three parts: the *incarnation*, the Raft index and an ordinal. The incarnation is a number
-//! that each restore raises. An event's *link* is a hash over all events up to it. Each incarnation has a
-//! *cursor* row that names its last event in Postgres.
+//! An event id has three parts: the *incarnation*, the index of the Raft entry, and the event's ordinal within that entry. The
+//! incarnation is a number that each restore raises. An event's *link* is a hash over that event and all earlier events. For each
+//! incarnation, Postgres has a *cursor*: a row that names the last event that was written there. A takeover marks the
+//! cursors of earlier incarnations as abandoned too. The *active* cursor is the newest one that is not abandoned.
+//!
+//! Both histories can use the same incarnation, for example if one backup is restored twice. Their event ids can then collide.
+//! Abandoned rows whose ids this cluster might need are therefore *displaced*: moved to the table `displaced_events`.
 
 use sqlx::PgConnection;
 use stratavore_model::{EventId, Link, RecordedEvent};
 use stratavore_raft::{EventError, Handle};
 
 use crate::history::cursor::{self, CursorRow};
-use crate::history::database::{Database, Fault, Statement, statement};
-use crate::history::reader::unreadable;
+use crate::history::database::{Database, OperationError, Statement, statement};
+use crate::history::reader::unreadable_log_error;
 use crate::history::sql;
 use crate::history::store::{self, to_bigint};
 
-impl From<EventError> for Fault {
+impl From<EventError> for OperationError {
     fn from(error: EventError) -> Self {
-        unreadable(&error).into()
+        unreadable_log_error(&error).into()
     }
 }
 
-/// The event of this id, if the log has it.
+/// Returns the event with this id, if this node's event log has it.
 pub(crate) fn event_at(raft: &Handle, id: EventId) -> Result<Option<RecordedEvent>, EventError> {
     Ok(raft.events_upto(id, 1)?.pop().filter(|event| event.id == id))
 }
 
-/// Whether this node's log has the event with this id and link. `None` if that part of the log was trimmed.
-pub(crate) fn is_ours(raft: &Handle, id: EventId, link: Option<Link>) -> Result<Option<bool>, EventError> {
+/// Whether this node's event log has the event with this id and link. `None` if that part of the log has been trimmed (deleted
+/// because of its age).
+pub(crate) fn is_in_own_log(
+    raft: &Handle,
+    id: EventId,
+    link: Option<Link>,
+) -> Result<Option<bool>, EventError> {
     Ok(match event_at(raft, id)? {
         Some(event) => Some(event.link == link),
         None => (raft.events_trimmed_upto()? < Some(id)).then_some(false),
     })
 }
 
-/// Finds the newest row of the table `events` that this node's log also has, or that is older than the log.
-/// Returns its id and link. Equal links imply that all earlier events are equal too.
-pub(crate) async fn last_shared(
+/// Finds the fork: the newest row of the table `events` that this node's event log also has. A row from the trimmed part of the
+/// log cannot be compared, and counts as shared. Returns the row's id and link. Equal links imply that all earlier events are
+/// equal too.
+pub(crate) async fn find_last_shared_event(
     database: &mut Database,
     raft: &Handle,
-) -> Result<(EventId, Option<Link>), Fault> {
-    let mut upto = end_of(u64::MAX);
+) -> Result<(EventId, Option<Link>), OperationError> {
+    let mut search_upto = id_after_incarnation(u64::MAX);
     loop {
-        // `store::id` gives the id's three columns.
-        let from = store::id(raft.newest_event_upto(upto)?.unwrap_or(upto));
-        let rows =
-            database.rows(statement(sql::LINKS_BACKWARDS).bind(from.0).bind(from.1).bind(from.2)).await?;
+        let (incarnation, index, ordinal) =
+            store::id_columns(raft.newest_event_upto(search_upto)?.unwrap_or(search_upto));
+        let rows = database
+            .fetch_rows(statement(sql::NEWEST_IDS_AND_LINKS).bind(incarnation).bind(index).bind(ordinal))
+            .await?;
         if rows.is_empty() {
             return Ok((EventId::default(), None));
         }
         for row in &rows {
             let link_column = 3;
-            let (id, link) = (store::event_id(row)?, store::link(row, link_column)?);
-            if id.index == 0 || is_ours(raft, id, link)? != Some(false) {
+            let (id, link) = (store::read_event_id(row)?, store::read_chain_hash(row, link_column)?);
+            // No event in the log has index 0, so such a row cannot be compared either.
+            if id.index == 0 || is_in_own_log(raft, id, link)? != Some(false) {
                 return Ok((id, link));
             }
-            upto = id.previous();
+            search_upto = id.previous();
         }
     }
 }
 
 /// An id that is higher than that of every event of `incarnation`.
-pub(crate) const fn end_of(incarnation: u64) -> EventId {
+pub(crate) const fn id_after_incarnation(incarnation: u64) -> EventId {
     EventId { incarnation, index: u64::MAX, ordinal: u32::MAX }
 }
 
@@ -72,15 +84,16 @@ pub(crate) const fn end_of(incarnation: u64) -> EventId {
 pub(crate) struct Fork {
     /// The id and link of the last shared event.
     pub(crate) shared: (EventId, Option<Link>),
-    /// The newest incarnation whose cursor is not abandoned.
+    /// The incarnation of the active cursor.
     pub(crate) active_incarnation: Option<u64>,
     /// Whether any rows must be displaced.
-    pub(crate) displaces: bool,
+    pub(crate) must_displace_rows: bool,
     /// This cluster's current incarnation.
     incarnation: u64,
     /// The earlier incarnations in which this cluster has events after the fork.
-    continued: Vec<i64>,
-    /// Each earlier incarnation that has a cursor, with the last index that this cluster has of it.
+    incarnations_after_fork: Vec<i64>,
+    /// For each earlier incarnation that has a cursor: the incarnation, and the Raft index of this cluster's last event in it.
+    /// The rows after that index will be marked as abandoned.
     last_indexes: Vec<(u64, u64)>,
 }
 
@@ -90,54 +103,65 @@ impl Fork {
         database: &mut Database,
         raft: &Handle,
         cursors: &[CursorRow],
-    ) -> Result<Self, Fault> {
-        let shared = last_shared(database, raft).await?;
-        let (incarnation, raised_at) = raft.read(|state| {
+    ) -> Result<Self, OperationError> {
+        let shared = find_last_shared_event(database, raft).await?;
+        let (incarnation, incarnation_start_index) = raft.read(|state| {
             (state.incarnation(), state.cluster().map_or(0, |cluster| cluster.raised_at_index))
         });
-        let (mut continued, mut last_indexes, mut later) = (Vec::new(), Vec::new(), incarnation);
-        // Walk back through the earlier incarnations in this node's log, as far as the fork. `later` is the one visited last.
-        while let Some(last) = raft.newest_event_upto(end_of(later.saturating_sub(1)))?
+        let (mut incarnations_after_fork, mut last_indexes, mut last_visited) =
+            (Vec::new(), Vec::new(), incarnation);
+        // Walk back through the earlier incarnations in this node's event log, as far as the fork.
+        while let Some(last) = raft.newest_event_upto(id_after_incarnation(last_visited.saturating_sub(1)))?
             && last > shared.0
-            && last.incarnation < later
+            && last.incarnation < last_visited
         {
-            later = last.incarnation;
-            continued.push(to_bigint(later));
+            last_visited = last.incarnation;
+            incarnations_after_fork.push(to_bigint(last_visited));
         }
         for row in cursors.iter().filter(|row| row.incarnation < incarnation) {
-            let index = match raft.newest_event_upto(end_of(row.incarnation))? {
+            let index = match raft.newest_event_upto(id_after_incarnation(row.incarnation))? {
                 Some(last) if last.incarnation == row.incarnation => last.index,
+                // This cluster has no event in that incarnation, so all rows of the incarnation will be abandoned.
                 Some(_) => 0,
-                // All events of that incarnation were trimmed. The best known bound is the entry that began
-                // the current one.
-                None => row.abandoned_after.unwrap_or_else(|| raised_at.saturating_sub(1)),
+                // All events of that incarnation have been trimmed. Use the index that an earlier takeover recorded, or else the
+                // last index before the current incarnation began.
+                None => row.abandoned_after.unwrap_or_else(|| incarnation_start_index.saturating_sub(1)),
             };
             last_indexes.push((row.incarnation, index));
         }
-        let active_incarnation = cursor::active(cursors).map(|row| row.incarnation);
-        let fork =
-            Self { shared, active_incarnation, displaces: false, incarnation, continued, last_indexes };
-        let displaces = !database.rows(fork.bind_displaced_range(sql::ANY_TO_DISPLACE)).await?.is_empty();
-        Ok(Self { displaces, ..fork })
+        let active_incarnation = cursor::active_row(cursors).map(|row| row.incarnation);
+        let fork = Self {
+            shared,
+            active_incarnation,
+            must_displace_rows: false,
+            incarnation,
+            incarnations_after_fork,
+            last_indexes,
+        };
+        let displaces =
+            !database.fetch_rows(fork.bind_displaced_range(sql::ANY_TO_DISPLACE)).await?.is_empty();
+        Ok(Self { must_displace_rows: displaces, ..fork })
     }
 
     /// Binds the parameters that select the rows to displace.
     fn bind_displaced_range(&self, sql: &'static str) -> Statement {
-        let after = store::id(self.shared.0);
+        let (fork_incarnation, fork_index, fork_ordinal) = store::id_columns(self.shared.0);
         statement(sql)
-            .bind(after.0)
-            .bind(after.1)
-            .bind(after.2)
+            .bind(fork_incarnation)
+            .bind(fork_index)
+            .bind(fork_ordinal)
             .bind(to_bigint(self.incarnation))
-            .bind(&self.continued)
+            .bind(&self.incarnations_after_fork)
     }
 
-    /// Abandons the other history. The caller must hold the cursor's lock. Returns false if the other copy
-    /// has written since, so that the fork must be found again.
+    /// Marks the other history as abandoned, and displaces rows if necessary. The caller must hold the Postgres lock on the
+    /// active cursor. Returns false if the other cluster has written conflicting rows since [`Self::find`] ran; the caller must
+    /// then find the fork again.
     pub(crate) async fn abandon_other_history(&self, tx: &mut PgConnection) -> Result<bool, sqlx::Error> {
-        if self.displaces {
+        if self.must_displace_rows {
             statement(sql::ALLOW_DISPLACING).execute(&mut *tx).await?;
             self.bind_displaced_range(sql::DISPLACE_EVENTS).execute(&mut *tx).await?;
+            // Delete the outgoing messages that were queued for the displaced events.
             self.bind_displaced_range(sql::DISPLACE_MESSAGES).execute(&mut *tx).await?;
         } else if self.bind_displaced_range(sql::ANY_TO_DISPLACE).fetch_optional(&mut *tx).await?.is_some() {
             return Ok(false);
@@ -150,7 +174,9 @@ impl Fork {
                 .execute(&mut *tx)
                 .await?;
         }
-        let (incarnation, index, _) = store::id(self.shared.0);
+        // Postgres also has tables that mirror the cluster's projects, quotas and runners (the commands that it runs). Mark the
+        // rows that were written after the fork, so that this cluster can overwrite them.
+        let (incarnation, index, _) = store::id_columns(self.shared.0);
         for sql in [sql::ABANDON_PROJECTS, sql::ABANDON_QUOTAS, sql::ABANDON_RUNNERS] {
             statement(sql).bind(incarnation).bind(index).execute(&mut *tx).await?;
         }

@@ -1,6 +1,6 @@
-//! Publishes a heartbeat message to RabbitMQ for each running runner, whenever its host sends this node a
-//! load report. The messages are meant for dashboards: they are neither confirmed nor persistent, and may be
-//! lost. They are off unless configured.
+//! Publishes heartbeat messages to RabbitMQ. Whenever a host sends this node a load report, one message is published for each
+//! running or paused runner (a command that the cluster runs) on that host. The messages are meant for dashboards. RabbitMQ
+//! neither confirms them nor writes them to disk, so they can be lost. They are off unless configured.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::messaging::Rabbitmq;
 use crate::convert::id;
-use crate::history::envelope::rfc3339;
+use crate::history::envelope::format_rfc3339;
 use crate::history::error::HistoryError;
 use crate::history::progress::Backoff;
 use crate::history::{History, broker};
@@ -44,7 +44,7 @@ struct Heartbeat {
 
 impl History {
     /// Publishes heartbeats until stopped, if they are configured. `hub` has the connections of the hosts to this node.
-    pub(crate) async fn heartbeats(self, raft: Handle, hub: Hub, stop: CancellationToken) {
+    pub(crate) async fn publish_heartbeats(self, raft: Handle, hub: Hub, stop: CancellationToken) {
         let settings = &self.settings.rabbitmq;
         if !settings.is_configured() || !settings.heartbeats {
             return;
@@ -52,8 +52,8 @@ impl History {
         let publishing = async {
             let mut backoff = Backoff::default();
             loop {
-                let ended = publish(settings, &raft, &hub, &mut backoff).await;
-                tracing::debug!(?ended, "heartbeats pause");
+                let ended = connect_and_publish(settings, &raft, &hub, &mut backoff).await;
+                tracing::debug!(?ended, "publishing heartbeats failed, and will be retried");
                 backoff.wait().await;
             }
         };
@@ -65,7 +65,7 @@ impl History {
 }
 
 /// Connects to the broker, and publishes heartbeats until an error occurs.
-async fn publish(
+async fn connect_and_publish(
     settings: &Rabbitmq,
     raft: &Handle,
     hub: &Hub,
@@ -75,11 +75,11 @@ async fn publish(
     // Keep the connection in a variable, since dropping it would close the channel.
     let (_connection, channel) = broker::open(settings, wants_confirms).await?;
     loop {
-        for (host, load) in hub.new_loads() {
-            for heartbeat in raft.read(|state| heartbeats_of(state, host, &load, id::now())) {
+        for (host, load) in hub.take_new_load_reports() {
+            for heartbeat in raft.read(|state| build_heartbeats(state, host, &load, id::now())) {
                 send(&channel, settings, &heartbeat)
                     .await
-                    .map_err(|error| broker::explain(&error, settings))?;
+                    .map_err(|error| broker::to_history_error(&error, settings))?;
             }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -88,23 +88,24 @@ async fn publish(
 }
 
 async fn send(channel: &Channel, settings: &Rabbitmq, heartbeat: &Heartbeat) -> Result<(), lapin::Error> {
-    let key = format!("runner.heartbeat.{}", heartbeat.runner);
+    let routing_key = format!("runner.heartbeat.{}", heartbeat.runner);
     let properties = BasicProperties::default()
         .with_content_type("application/json".into())
         .with_delivery_mode(TRANSIENT)
         .with_expiration(EXPIRES_MS.into())
         .with_app_id("stratavored".into())
         .with_type("dev.stratavore.runner.heartbeat.v1".into());
-    // Numbers and text always have a JSON form.
+    // Serializing cannot fail, since a heartbeat has only numbers and strings.
     let body = serde_json::to_vec(heartbeat).unwrap_or_default();
     let exchange = settings.exchange.as_str().into();
     let options = BasicPublishOptions::default();
-    channel.basic_publish(exchange, key.as_str().into(), options, &body, properties).await.map(drop)
+    channel.basic_publish(exchange, routing_key.as_str().into(), options, &body, properties).await.map(drop)
 }
 
 /// Builds a heartbeat for each runner that is running or paused on `host`.
-fn heartbeats_of(state: &State, host: HostId, load: &LoadReport, now: Millis) -> Vec<Heartbeat> {
+fn build_heartbeats(state: &State, host: HostId, load: &LoadReport, now: Millis) -> Vec<Heartbeat> {
     let host_name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
+    // A runner is `lost` while the cluster cannot tell whether it still runs.
     let is_alive = |runner: &&RunnerRecord| {
         runner.lost.is_none() && matches!(runner.state, RunnerState::Running | RunnerState::Paused)
     };
@@ -113,7 +114,7 @@ fn heartbeats_of(state: &State, host: HostId, load: &LoadReport, now: Millis) ->
         project: runner.project.to_string(),
         host: host_name.clone(),
         state: runner.state.as_str(),
-        time: rfc3339(now),
+        time: format_rfc3339(now),
         load1: f64::from(load.load1_milli) / 1000.0,
         memory_available_bytes: load.memory_available_bytes,
         disk_available_bytes: load.disk_available_bytes,

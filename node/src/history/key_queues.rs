@@ -1,31 +1,34 @@
-//! Decides which message the *relay* sends next (rule P28 in docs/protocol.md). The relay is the task that publishes events to
-//! RabbitMQ. Messages with the same *key* are delivered in order, so each key has a queue whose head
-//! is its only unconfirmed message. Many keys are in flight at once, and a refused message delays only its
-//! own key. There is no I/O and no clock here.
+//! Decides which message the *relay*, the task that publishes events to RabbitMQ, sends next (rule P28 in docs/protocol.md).
+//! There is no I/O and no clock here.
 //!
-//! Messages are read in pages from the *outbox*, which is either a Postgres table or the event log. The broker may keep refusing a
-//! message, normally because one of the broker's own queues is full. Such a message is *parked*: the relay gives up on it and
-//! continues with the next.
+//! Each message has an ordering *key*, such as its host or project. Messages with the same key are delivered in order, so each
+//! key has a queue. Only the head of that queue is sent, and the next message waits until the broker has confirmed the head. Many
+//! keys can have a message in flight at once, and a message that the broker refuses delays only its own key. After a refusal, the
+//! key is *lagging* until it has no messages left.
+//!
+//! Messages are read in pages from the *outbox*, which is either a Postgres table or the cluster's event log. The broker routes
+//! each message to queues of its own, the *broker queues*, and refuses the message if one of them is full. A message that is
+//! refused repeatedly is *parked*: the relay gives up on it and continues with the key's next message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use stratavore_model::history::HELD_MAX as KEYS_NAMED_MAX;
+use stratavore_model::history::HELD_MAX as CURSOR_KEYS_MAX;
 use stratavore_model::{EventId, Held, RecordedEvent, RelayCursor};
 
 use crate::history::envelope::Envelope;
 
-/// The most unconfirmed messages. More would not raise a broker's throughput.
+/// The maximum number of sent but unconfirmed messages. More would not raise a broker's throughput.
 pub(crate) const IN_FLIGHT_MAX: usize = 1_000;
 
 /// With this many messages in memory, about 4 MiB, no more are read from the outbox.
-pub(crate) const HELD_MAX: usize = 8_192;
+pub(crate) const IN_MEMORY_MAX: usize = 8_192;
 
-/// With this many keys waiting to retry, no more messages are read. Each such key holds one message, about 10
-/// MiB in all.
+/// With this many keys waiting to retry, no more messages are read. Each such key keeps one message in memory, about 10 MiB in
+/// all.
 pub(crate) const WAITING_MAX: usize = 20_000;
 
-/// How many messages of one key are read again at a time after they were skipped.
+/// Messages of a key that waits to retry are *skipped*: they are left in the outbox. A *refill* later reads this many at a time.
 pub(crate) const REFILL_ROWS: usize = 256;
 
 /// The pause after a message's first refusal. It doubles with each further one.
@@ -34,20 +37,19 @@ const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 /// The longest such pause.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// A message is parked at this many refusals. That takes 7.5 s, enough for a replicated broker queue to elect
-/// a leader.
-const PARK_AFTER: u32 = 5;
+/// A message is parked after this many refusals. The pauses add up to 7.5 s, enough for a replicated broker queue to elect a
+/// leader.
+const REFUSALS_MAX: u32 = 5;
 
-/// After a message was parked, a broker queue is assumed to be full until nothing has been refused for this
-/// long.
-const FULL_FOR: Duration = Duration::from_secs(120);
+/// For this long after a message was parked, a broker queue is assumed to be full. A message that is refused in that period is
+/// parked at once, which restarts the period.
+const ASSUME_FULL_FOR: Duration = Duration::from_secs(120);
 
 /// The number of undelivered messages, and the age of the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Depth {
-    pub(crate) depth: u64,
-
-    pub(crate) oldest_ms: u64,
+pub(crate) struct OutboxDepth {
+    pub(crate) message_count: u64,
+    pub(crate) oldest_age_ms: u64,
 }
 
 /// A row of the outbox.
@@ -62,14 +64,14 @@ pub(crate) struct Message {
     pub(crate) subject: String,
     pub(crate) occurred_at_ms: u64,
     pub(crate) payload: String,
-    /// Failures so far.
+    /// The number of failed attempts to deliver the message.
     pub(crate) attempts: u32,
 }
 
 impl Message {
-    /// Builds the message for an event. It is the same as the one that the outbox table would hold.
-    pub(crate) fn of(event: &RecordedEvent) -> Self {
-        let Envelope { routing_key, order_key, kind, subject, payload } = Envelope::of(event);
+    /// Builds the message for an event from the event log. The Postgres table would hold the same message.
+    pub(crate) fn from_event(event: &RecordedEvent) -> Self {
+        let Envelope { routing_key, order_key, kind, subject, payload } = Envelope::from_event(event);
         let (id, occurred_at_ms) = (event.id, event.at.0);
         Self { id, order_key, routing_key, kind, subject, occurred_at_ms, payload, attempts: 0 }
     }
@@ -91,9 +93,9 @@ enum Phase {
 struct KeyQueue {
     queue: VecDeque<Message>,
     phase: Phase,
-    /// Whether messages of this key were left in the outbox. They are read again once this queue is empty.
+    /// Whether messages of this key were skipped. They are read from the outbox again once this queue is empty.
     has_skipped: bool,
-    /// Whether the broker has refused a message of this key, and the key has not caught up since.
+    /// Whether the broker has refused a message of this key, and some messages of the key have been pending ever since.
     is_lagging: bool,
     /// The last message of this key that was delivered from this queue.
     last_delivered: EventId,
@@ -102,15 +104,16 @@ struct KeyQueue {
 /// How far delivery has progressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DeliveryProgress {
-    /// Every message up to here was delivered, or belongs to a key that the broker has refused.
-    pub(crate) tried: EventId,
-    /// The position from which another relay would resume: an id, and the keys that lag behind it.
+    /// Every message up to this id was delivered or parked, or belongs to a lagging key.
+    pub(crate) attempted_upto: EventId,
+    /// The position from which another relay would resume. Most keys resume after the id `cursor.upto`. The lagging keys are
+    /// listed in `cursor.held`, each with the id of its first undelivered message.
     pub(crate) cursor: RelayCursor,
 }
 
-/// A failed message, to be recorded.
+/// A failed attempt to deliver a message, for the caller to record in the outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failed {
+pub(crate) struct FailedAttempt {
     pub(crate) id: EventId,
     pub(crate) attempts: u32,
 }
@@ -119,7 +122,7 @@ pub(crate) struct Failed {
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueues {
     key_queues: BTreeMap<String, KeyQueue>,
-    /// The keys in [`Phase::Ready`], in the order in which they send.
+    /// The keys in [`Phase::Ready`], in the order in which their heads will be sent.
     ready: VecDeque<String>,
     /// The keys in [`Phase::Waiting`], each with the time of its retry.
     waiting: BTreeSet<(Duration, String)>,
@@ -132,7 +135,7 @@ pub(crate) struct KeyQueues {
     /// The keys that lagged in the cursor from which this relay started.
     lagging_at_start: BTreeSet<String>,
     /// When the last message was parked, and how many have been parked since a broker queue became full.
-    full: Option<(Duration, u64)>,
+    recent_parking: Option<(Duration, u64)>,
 }
 
 impl KeyQueues {
@@ -144,10 +147,10 @@ impl KeyQueues {
         }
     }
 
-    /// The delivery progress, given that the log was read up to `read_upto`.
-    pub(crate) fn reached(&self, read_upto: EventId) -> DeliveryProgress {
+    /// The delivery progress, given that the outbox was read up to `read_upto`.
+    pub(crate) fn progress(&self, read_upto: EventId) -> DeliveryProgress {
         let mut upto = read_upto;
-        // The lagging keys, each with its first undelivered event. They are listed in the cursor, so that they need not hold it back.
+        // The lagging keys with their first undelivered ids. The cursor lists them separately, so `upto` can advance past them.
         let mut held = Vec::new();
         for (key, key_queue) in &self.key_queues {
             let first =
@@ -158,26 +161,26 @@ impl KeyQueues {
                 upto = upto.min(first.previous());
             }
         }
-        let tried = upto;
-        // A cursor lists only so many keys. It must stay before the first message of those that it cannot list.
-        if held.len() > KEYS_NAMED_MAX {
+        let attempted_upto = upto;
+        // The cursor's list has a size limit. `upto` must stay before the first message of every lagging key that does not fit.
+        if held.len() > CURSOR_KEYS_MAX {
             held.sort_by_key(|held| held.first);
-            let unnamed = held.split_off(KEYS_NAMED_MAX);
-            upto = unnamed.first().map_or(upto, |oldest| upto.min(oldest.first.previous()));
+            let unlisted = held.split_off(CURSOR_KEYS_MAX);
+            upto = unlisted.first().map_or(upto, |oldest| upto.min(oldest.first.previous()));
         }
-        DeliveryProgress { tried, cursor: RelayCursor { upto, held } }
+        DeliveryProgress { attempted_upto, cursor: RelayCursor { upto, held } }
     }
 
     /// The number of messages in memory, and the age of the oldest at the Unix time `now_ms`.
-    pub(crate) fn depth(&self, now_ms: u64) -> Depth {
+    pub(crate) fn depth(&self, now_ms: u64) -> OutboxDepth {
         let heads = self.key_queues.values().filter_map(|key_queue| key_queue.queue.front());
         let oldest = heads.map(|head| head.occurred_at_ms).min();
         let oldest_ms = oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest));
-        Depth { depth: self.in_memory as u64, oldest_ms }
+        OutboxDepth { message_count: self.in_memory as u64, oldest_age_ms: oldest_ms }
     }
 
     /// Whether messages of this key are pending.
-    pub(crate) fn has(&self, key: &str) -> bool {
+    pub(crate) fn has_key(&self, key: &str) -> bool {
         self.key_queues.contains_key(key)
     }
 
@@ -185,17 +188,17 @@ impl KeyQueues {
         self.key_queues.is_empty()
     }
 
-    /// How many messages have been parked, or 0 if no broker queue counts as full any more.
-    pub(crate) fn parked(&self, now: Duration) -> u64 {
-        self.full.filter(|(last, _)| now < *last + FULL_FOR).map_or(0, |(_, count)| count)
+    /// How many messages have been parked since a broker queue became full, or 0 if none is assumed to be full any more.
+    pub(crate) fn parked_count(&self, now: Duration) -> u64 {
+        self.recent_parking.filter(|(last, _)| now < *last + ASSUME_FULL_FOR).map_or(0, |(_, count)| count)
     }
 
-    /// Whether another page may be read.
+    /// Whether there is room in memory for another page.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.in_memory < HELD_MAX && self.waiting.len() < WAITING_MAX
+        self.in_memory < IN_MEMORY_MAX && self.waiting.len() < WAITING_MAX
     }
 
-    /// Adds a page, in the order of the ids.
+    /// Adds a page of messages, which must be sorted by id.
     pub(crate) fn add_page(&mut self, page: Vec<Message>) {
         for message in page {
             let key = message.order_key.clone();
@@ -215,8 +218,8 @@ impl KeyQueues {
         }
     }
 
-    /// The next message to send, if any may be sent now.
-    pub(crate) fn next(&mut self) -> Option<Message> {
+    /// Returns the next message to send, if one can be sent now, and marks it as in flight.
+    pub(crate) fn take_next(&mut self) -> Option<Message> {
         if self.in_flight >= IN_FLIGHT_MAX {
             return None;
         }
@@ -229,7 +232,7 @@ impl KeyQueues {
     }
 
     /// Records that the broker has confirmed the head of this key.
-    pub(crate) fn confirmed(&mut self, key: &str) {
+    pub(crate) fn confirm(&mut self, key: &str) {
         let Some(key_queue) = self.key_queues.get_mut(key) else { return };
         if let Some(last_delivered) = key_queue.queue.pop_front() {
             key_queue.last_delivered = last_delivered.id;
@@ -247,17 +250,16 @@ impl KeyQueues {
         }
     }
 
-    /// Records that the broker has refused the head of this key. Normally the key then waits for a retry, and
-    /// the failure is returned. Returns `None` if the message is parked instead, so that the broker's other
-    /// queues, which already have it, get the next one. While a broker queue counts as full, a message is
-    /// parked at its first refusal.
-    pub(crate) fn failed(&mut self, key: &str, now: Duration) -> Option<Failed> {
-        let parked = self.parked(now);
+    /// Records that the broker has refused the head of this key. Normally the key then waits to retry, and the failed attempt is
+    /// returned. Returns `None` if the message is parked instead. Parking lets the key's later messages reach the broker queues
+    /// that are not full. For [`ASSUME_FULL_FOR`] after any message was parked, a message is parked at its first refusal.
+    pub(crate) fn record_refusal(&mut self, key: &str, now: Duration) -> Option<FailedAttempt> {
+        let parked_count = self.parked_count(now);
         let key_queue = self.key_queues.get_mut(key)?;
-        if parked > 0 || key_queue.queue.front()?.attempts >= PARK_AFTER - 1 {
-            self.full = Some((now, parked + 1));
+        if parked_count > 0 || key_queue.queue.front()?.attempts >= REFUSALS_MAX - 1 {
+            self.recent_parking = Some((now, parked_count + 1));
             // A parked message leaves its queue in the same way as a delivered one.
-            self.confirmed(key);
+            self.confirm(key);
             return None;
         }
         // Only the head stays in memory while the key waits. The messages behind it are read again later.
@@ -272,11 +274,11 @@ impl KeyQueues {
         let until = now + backoff(head.attempts);
         key_queue.phase = Phase::Waiting { until };
         self.waiting.insert((until, key.to_owned()));
-        Some(Failed { id: head.id, attempts: head.attempts })
+        Some(FailedAttempt { id: head.id, attempts: head.attempts })
     }
 
     /// Lets the keys whose pause is over try again.
-    pub(crate) fn wake(&mut self, now: Duration) {
+    pub(crate) fn wake_due_keys(&mut self, now: Duration) {
         while self.waiting.first().is_some_and(|(until, _)| *until <= now) {
             let Some((_, key)) = self.waiting.pop_first() else { return };
             if let Some(key_queue) = self.key_queues.get_mut(&key) {
@@ -291,16 +293,14 @@ impl KeyQueues {
         self.waiting.first().map(|(until, _)| *until)
     }
 
-    /// Takes the next key whose skipped messages should be read now, with the id of its last delivered
-    /// message.
-    pub(crate) fn wants_refill(&mut self) -> Option<(String, EventId)> {
+    /// Takes the next key that needs a refill, together with the id of the key's last delivered message.
+    pub(crate) fn take_refill_key(&mut self) -> Option<(String, EventId)> {
         let key = self.refill.pop_front()?;
         let last_delivered = self.key_queues.get(&key)?.last_delivered;
         Some((key, last_delivered))
     }
 
-    /// Supplies the oldest undelivered messages of a key, at most [`REFILL_ROWS`], after
-    /// [`Self::wants_refill`] asked for them.
+    /// Adds the oldest undelivered messages, at most [`REFILL_ROWS`], of a key that [`Self::take_refill_key`] has returned.
     pub(crate) fn refill(&mut self, key: &str, rows: Vec<Message>) {
         let Some(key_queue) = self.key_queues.get_mut(key) else { return };
         key_queue.has_skipped = rows.len() >= REFILL_ROWS;
@@ -316,8 +316,8 @@ impl KeyQueues {
 }
 
 fn backoff(attempts: u32) -> Duration {
-    let doubled = 1_u32.checked_shl(attempts.saturating_sub(1)).unwrap_or(u32::MAX);
-    BACKOFF_FIRST.saturating_mul(doubled).min(BACKOFF_MAX)
+    let factor = 1_u32.checked_shl(attempts.saturating_sub(1)).unwrap_or(u32::MAX);
+    BACKOFF_FIRST.saturating_mul(factor).min(BACKOFF_MAX)
 }
 
 #[cfg(test)]
@@ -340,12 +340,12 @@ mod tests {
     }
 
     fn send_all(key_queues: &mut KeyQueues) -> Vec<(String, u64)> {
-        std::iter::from_fn(|| key_queues.next())
+        std::iter::from_fn(|| key_queues.take_next())
             .map(|message| (message.order_key, message.id.index))
             .collect()
     }
 
-    fn of(key: &str, index: u64) -> (String, u64) {
+    fn sent(key: &str, index: u64) -> (String, u64) {
         (key.to_owned(), index)
     }
 
@@ -353,12 +353,12 @@ mod tests {
     fn p28_a_key_sends_its_next_message_only_after_the_confirm() {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page(vec![message("a", 1), message("a", 2), message("b", 3)]);
-        assert_eq!(send_all(&mut key_queues), [of("a", 1), of("b", 3)]);
-        key_queues.confirmed("b");
+        assert_eq!(send_all(&mut key_queues), [sent("a", 1), sent("b", 3)]);
+        key_queues.confirm("b");
         assert_eq!(send_all(&mut key_queues), []);
-        key_queues.confirmed("a");
-        assert_eq!(send_all(&mut key_queues), [of("a", 2)]);
-        key_queues.confirmed("a");
+        key_queues.confirm("a");
+        assert_eq!(send_all(&mut key_queues), [sent("a", 2)]);
+        key_queues.confirm("a");
         assert_eq!((key_queues.in_flight, key_queues.key_queues.len(), key_queues.in_memory), (0, 0, 0));
     }
 
@@ -367,39 +367,42 @@ mod tests {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page(vec![message("a", 1), message("a", 2), message("b", 3), message("b", 4)]);
         send_all(&mut key_queues);
-        let failed = key_queues.failed("a", START).unwrap();
+        let failed = key_queues.record_refusal("a", START).unwrap();
         assert_eq!((failed.id.index, failed.attempts), (1, 1));
-        key_queues.confirmed("b");
+        key_queues.confirm("b");
         key_queues.add_page(vec![message("a", 5), message("b", 6)]);
-        assert_eq!(send_all(&mut key_queues), [of("b", 4)]);
-        key_queues.wake(START + BACKOFF_FIRST / 2);
+        assert_eq!(send_all(&mut key_queues), [sent("b", 4)]);
+        key_queues.wake_due_keys(START + BACKOFF_FIRST / 2);
         assert_eq!(send_all(&mut key_queues), []);
-        key_queues.wake(START + BACKOFF_FIRST);
-        assert_eq!(send_all(&mut key_queues), [of("a", 1)], "the failed one goes first");
-        key_queues.confirmed("a");
-        assert_eq!(key_queues.wants_refill().unwrap().0, "a");
+        key_queues.wake_due_keys(START + BACKOFF_FIRST);
+        assert_eq!(send_all(&mut key_queues), [sent("a", 1)], "the refused message is sent first");
+        key_queues.confirm("a");
+        assert_eq!(key_queues.take_refill_key().unwrap().0, "a");
         key_queues.refill("a", vec![message("a", 2), message("a", 5)]);
-        assert_eq!(send_all(&mut key_queues), [of("a", 2)]);
+        assert_eq!(send_all(&mut key_queues), [sent("a", 2)]);
     }
 
     #[test]
-    fn p28_a_full_queue_delays_the_others_once() {
+    fn p28_after_one_message_is_parked_later_refused_messages_are_parked_at_once() {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page((1..=3).map(|n| message("a", n)).collect());
         let mut now = START;
-        for _ in 1..PARK_AFTER {
-            assert_eq!(send_all(&mut key_queues), [of("a", 1)]);
-            key_queues.failed("a", now).unwrap();
+        for _ in 1..REFUSALS_MAX {
+            assert_eq!(send_all(&mut key_queues), [sent("a", 1)]);
+            key_queues.record_refusal("a", now).unwrap();
             now = key_queues.next_wake().unwrap();
-            key_queues.wake(now);
+            key_queues.wake_due_keys(now);
         }
-        assert_eq!((now.as_millis(), send_all(&mut key_queues)), (7500, vec![of("a", 1)]));
-        assert_eq!(key_queues.failed("a", now), None);
+        assert_eq!((now.as_millis(), send_all(&mut key_queues)), (7500, vec![sent("a", 1)]));
+        assert_eq!(key_queues.record_refusal("a", now), None);
         key_queues.refill("a", vec![message("a", 2), message("a", 3)]);
-        assert_eq!(send_all(&mut key_queues), [of("a", 2)]);
-        assert_eq!((key_queues.failed("a", now), key_queues.parked(now)), (None, 2));
-        assert_eq!(send_all(&mut key_queues), [of("a", 3)]);
-        assert!(key_queues.failed("a", now + FULL_FOR).is_some(), "a later refusal is retried again");
+        assert_eq!(send_all(&mut key_queues), [sent("a", 2)]);
+        assert_eq!((key_queues.record_refusal("a", now), key_queues.parked_count(now)), (None, 2));
+        assert_eq!(send_all(&mut key_queues), [sent("a", 3)]);
+        assert!(
+            key_queues.record_refusal("a", now + ASSUME_FULL_FOR).is_some(),
+            "no broker queue counts as full now"
+        );
     }
 
     fn id(index: u64) -> EventId {
@@ -411,37 +414,37 @@ mod tests {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page(vec![message("a", 1), message("b", 2), message("c", 3), message("b", 4)]);
         send_all(&mut key_queues);
-        key_queues.failed("a", START);
-        key_queues.confirmed("c");
+        key_queues.record_refusal("a", START);
+        key_queues.confirm("c");
         let held = vec![Held { key: "a".into(), first: id(1) }];
-        let reached = key_queues.reached(id(4));
-        assert_eq!(reached.cursor, RelayCursor { upto: id(2).previous(), held: held.clone() });
-        key_queues.confirmed("b");
+        let progress = key_queues.progress(id(4));
+        assert_eq!(progress.cursor, RelayCursor { upto: id(2).previous(), held: held.clone() });
+        key_queues.confirm("b");
         send_all(&mut key_queues);
-        key_queues.confirmed("b");
-        assert_eq!(key_queues.reached(id(4)).cursor, RelayCursor { upto: id(4), held });
+        key_queues.confirm("b");
+        assert_eq!(key_queues.progress(id(4)).cursor, RelayCursor { upto: id(4), held });
         // A new relay resumes from that cursor, and treats the key as lagging until it has caught up.
-        let mut next = KeyQueues::resuming_from(&key_queues.reached(id(4)).cursor);
-        next.add_page(vec![message("a", 1), message("d", 5)]);
-        send_all(&mut next);
-        next.confirmed("d");
-        assert_eq!(next.reached(id(5)).cursor.upto, id(5));
-        next.confirmed("a");
-        assert_eq!(next.reached(id(5)).cursor.held, []);
+        let mut resumed = KeyQueues::resuming_from(&key_queues.progress(id(4)).cursor);
+        resumed.add_page(vec![message("a", 1), message("d", 5)]);
+        send_all(&mut resumed);
+        resumed.confirm("d");
+        assert_eq!(resumed.progress(id(5)).cursor.upto, id(5));
+        resumed.confirm("a");
+        assert_eq!(resumed.progress(id(5)).cursor.held, []);
     }
 
     #[test]
-    fn p28_too_many_refused_keys_hold_back_the_cursor_but_not_trimming() {
+    fn p28_too_many_refused_keys_hold_back_the_cursor_but_not_attempted_upto() {
         let mut key_queues = KeyQueues::default();
-        let keys = KEYS_NAMED_MAX as u64 + 10;
+        let keys = CURSOR_KEYS_MAX as u64 + 10;
         key_queues.add_page((1..=keys).map(|n| message(&format!("k{n}"), n)).collect());
         send_all(&mut key_queues);
         (1..=keys).for_each(|n| {
-            key_queues.failed(&format!("k{n}"), START);
+            key_queues.record_refusal(&format!("k{n}"), START);
         });
-        let reached = key_queues.reached(id(keys));
-        assert_eq!((reached.tried, reached.cursor.held.len()), (id(keys), KEYS_NAMED_MAX));
-        assert_eq!(reached.cursor.upto, id(KEYS_NAMED_MAX as u64 + 1).previous());
+        let progress = key_queues.progress(id(keys));
+        assert_eq!((progress.attempted_upto, progress.cursor.held.len()), (id(keys), CURSOR_KEYS_MAX));
+        assert_eq!(progress.cursor.upto, id(CURSOR_KEYS_MAX as u64 + 1).previous());
     }
 
     #[test]
@@ -450,7 +453,7 @@ mod tests {
         key_queues.add_page((0..2_000).map(|n| message(&format!("k{n}"), n)).collect());
         assert_eq!(send_all(&mut key_queues).len(), IN_FLIGHT_MAX);
         assert!(key_queues.has_capacity());
-        key_queues.confirmed("k0");
+        key_queues.confirm("k0");
         assert_eq!(send_all(&mut key_queues).len(), 1);
     }
 
@@ -459,15 +462,15 @@ mod tests {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page(vec![message("a", 0)]);
         send_all(&mut key_queues);
-        key_queues.failed("a", START);
+        key_queues.record_refusal("a", START);
         key_queues.add_page((1..10_000).map(|n| message("a", n)).collect());
         assert_eq!(key_queues.in_memory, 1);
-        key_queues.wake(BACKOFF_MAX);
+        key_queues.wake_due_keys(BACKOFF_MAX);
         send_all(&mut key_queues);
-        key_queues.confirmed("a");
-        assert_eq!(key_queues.wants_refill().unwrap().0, "a");
+        key_queues.confirm("a");
+        assert_eq!(key_queues.take_refill_key().unwrap().0, "a");
         key_queues.refill("a", (1..=REFILL_ROWS as u64).map(|n| message("a", n)).collect());
-        // The outbox may have more messages of this key, so a later one is skipped to keep the order.
+        // The outbox might have more messages of this key, so a later one is skipped to keep the order.
         key_queues.add_page(vec![message("a", 10_000)]);
         assert_eq!(key_queues.in_memory, REFILL_ROWS);
     }

@@ -1,10 +1,13 @@
-//! Exports the cluster's events, and answers queries about past events. On the leader, the *projector* copies
-//! events and tables to Postgres, and the *relay* publishes events to RabbitMQ. Both are optional. They only
-//! copy the replicated state, so no request waits for them.
+//! Exports the cluster's events, and answers queries about past events. The cluster keeps events in its *event log*, which is
+//! part of the replicated state. On the leader, the *projector* copies events and tables to Postgres, and the *relay* publishes
+//! events to RabbitMQ, the message broker. Both are optional. They only copy the replicated state, so no request waits for them.
 //!
-//! Their guarantees hold even if two nodes believe that they lead. Each event reaches Postgres exactly once,
-//! because a *cursor* row moves in the same transaction (rule P27 in docs/protocol.md). It reaches RabbitMQ
-//! at least once, because it stays in an *outbox* until the broker confirms it (rule P28).
+//! Two guarantees hold even if two nodes both believe that they are the leader:
+//!
+//! - Each event reaches Postgres exactly once. A *cursor* row there names the last copied event, and is updated in the same
+//!   transaction that inserts the events (rule P27 in docs/protocol.md).
+//! - Each event reaches RabbitMQ at least once. It stays in an *outbox* of unsent messages until RabbitMQ confirms that it has
+//!   received the event (rule P28).
 
 mod broker;
 mod chain;
@@ -61,31 +64,33 @@ use crate::history::retention::KeepWindow;
 use crate::server::tasks::{TaskKind, Tasks};
 
 /// The size limit of the cluster's event log when Postgres is not configured.
-const EMBEDDED_BYTES: u64 = 1 << 30;
+const EVENT_LOG_BYTES_MAX: u64 = 1 << 30;
 
-/// The handle to the history for the rest of the node. Cheap to clone.
+/// The handle through which the rest of the node uses this module. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct History {
     settings: Arc<Settings>,
-    /// The progress and the errors of the projector and the relay. Its `now()` returns a snapshot of them.
-    pub(crate) shared: ExportStatus,
+    /// The progress and the errors of the projector and the relay.
+    pub(crate) export_status: ExportStatus,
 }
 
-/// What the configuration says.
+/// The settings from the node's configuration file.
 struct Settings {
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
-    /// How long and how many events the cluster's own event log keeps.
+    /// The limits on the age and the number of events in the event log. With Postgres, all events of the last `recovery_ms` are
+    /// kept regardless, so that they can be copied again if Postgres loses them.
     keep: KeepWindow,
-    /// Bytes of events that may wait for Postgres or the broker (rule P26).
-    bytes_max: u64,
-    /// When this node read the configuration.
-    started: Millis,
+    /// The limit on the total size of the events that wait for export (rule P26).
+    backlog_bytes_max: u64,
+    /// When this node started. If RabbitMQ is added to an existing cluster, the relay begins with the events from this time on,
+    /// so that it does not publish the cluster's whole past.
+    node_started_at: Millis,
 }
 
 impl History {
     /// # Errors
-    /// A Prometheus metric has an invalid name or bucket. That is a bug, which any test would show.
+    /// Fails if the definition of a Prometheus metric is invalid, which is a bug.
     pub(crate) fn new(config: &Config) -> Result<Self, prometheus::Error> {
         let keep = KeepWindow {
             age_ms: config.history.keep_days.saturating_mul(DAY_MS),
@@ -95,74 +100,88 @@ impl History {
         let postgresql = config.database.postgresql.clone();
         let rabbitmq = config.messaging.rabbitmq.clone();
         let bytes_max = config.history.backlog_bytes_max;
-        let settings = Settings { postgresql, rabbitmq, keep, bytes_max, started: crate::convert::id::now() };
-        Ok(Self { settings: Arc::new(settings), shared: ExportStatus::new()? })
+        let settings = Settings {
+            postgresql,
+            rabbitmq,
+            keep,
+            backlog_bytes_max: bytes_max,
+            node_started_at: crate::convert::id::now(),
+        };
+        Ok(Self { settings: Arc::new(settings), export_status: ExportStatus::new()? })
     }
 
-    /// Whether Postgres serves queries; otherwise the cluster's event log does.
-    pub(crate) fn is_projected(&self) -> bool {
+    /// Whether Postgres is configured. If it is, it answers history queries; otherwise the event log does.
+    pub(crate) fn has_postgres(&self) -> bool {
         self.settings.postgresql.is_configured()
     }
 
-    /// Whether this node has a broker configured.
-    pub(crate) fn is_relayed(&self) -> bool {
+    /// Whether this node has RabbitMQ configured.
+    pub(crate) fn has_rabbitmq(&self) -> bool {
         self.settings.rabbitmq.is_configured()
     }
 
     /// The name of the source that answers history queries. `embedded` is the cluster's own event log.
     pub(crate) fn source(&self) -> &'static str {
-        if self.is_projected() { "postgres" } else { "embedded" }
+        if self.has_postgres() { "postgres" } else { "embedded" }
     }
 
-    /// Where events are exported to, and how far that has progressed.
+    /// The destination of exported events, and the progress of the export.
     pub(crate) fn destination(&self) -> Destination {
-        let progress = self.shared.now();
-        if self.is_projected() {
-            Destination::InPostgres(progress.projected)
+        let progress = self.export_status.progress();
+        if self.has_postgres() {
+            Destination::Postgres(progress.projected)
         } else if self.settings.rabbitmq.is_configured() {
-            Destination::AtBroker(progress.relayed.map(|reached| (reached.tried, reached.cursor)))
+            // The relay's progress is the last event that it tried to publish, and the position at which it would resume.
+            Destination::BrokerOnly(progress.relayed.map(|relayed| (relayed.attempted_upto, relayed.cursor)))
         } else {
             Destination::Nowhere
         }
     }
 
-    /// Bytes of events that may wait for export (rule P26).
-    pub(crate) fn bytes_max(&self) -> u64 {
-        self.settings.bytes_max
+    /// The limit on the total size of the events that wait for export (rule P26).
+    pub(crate) fn backlog_bytes_max(&self) -> u64 {
+        self.settings.backlog_bytes_max
     }
 
     /// How much of the event log is kept when old events are next deleted (rules P26, P27).
     pub(crate) fn retention(&self, raft: &Handle) -> EventRetention {
         let keep = self.settings.keep;
-        if self.is_projected() {
-            return raft.read(|state| retention::limits(state, self.shared.projected(), keep));
+        if self.has_postgres() {
+            return raft.read(|state| {
+                retention::trim_limits(state, self.export_status.last_projected_event(), keep)
+            });
         }
-        EventRetention { age_ms: keep.age_ms, count: keep.count, bytes: EMBEDDED_BYTES }
+        EventRetention { age_ms: keep.age_ms, count: keep.count, bytes: EVENT_LOG_BYTES_MAX }
     }
 
-    /// The problems that an operator must act on. Only the leader knows them.
+    /// The export problems that an operator must act on. Only the leader knows of these problems.
     pub(crate) fn alarms(&self) -> Vec<String> {
-        self.shared.now().alarms()
+        self.export_status.progress().alarms()
     }
 
-    /// Starts the projector and the relay in `tasks`, the group that ends with this node's term as leader.
+    /// Starts the projector and the relay in the task group `tasks`, which is cancelled when this node stops being the leader.
     pub(crate) fn start(&self, raft: &Handle, tasks: &Tasks) {
         // Forget the progress of earlier terms, since another leader may have moved the cursor.
-        self.shared.begin_term();
-        if self.is_projected() {
+        self.export_status.begin_term();
+        if self.has_postgres() {
             let projector = Projector::new(self, raft.clone());
-            tasks
-                .spawn_infallible(TaskKind::History, until_cancelled(tasks.token().clone(), projector.run()));
+            tasks.spawn_infallible(
+                TaskKind::History,
+                until_cancelled(tasks.cancellation_token().clone(), projector.run()),
+            );
         }
         if self.settings.rabbitmq.is_configured() {
             let relay = Relay::new(self, raft.clone());
-            tasks.spawn_infallible(TaskKind::History, until_cancelled(tasks.token().clone(), relay.run()));
+            tasks.spawn_infallible(
+                TaskKind::History,
+                until_cancelled(tasks.cancellation_token().clone(), relay.run()),
+            );
         }
     }
 }
 
-/// Runs `task` until `stop` is cancelled. Dropping it at any point is safe: Postgres rolls back an open
-/// transaction, and the cursor shows whether one was committed.
+/// Runs `task` until `stop` is cancelled. It is safe to drop the task at any point: Postgres rolls back an open transaction, and
+/// the cursor row shows whether the last transaction was committed.
 async fn until_cancelled(stop: CancellationToken, task: impl Future<Output = ()>) {
     tokio::select! {
         () = stop.cancelled() => {}

@@ -6,7 +6,7 @@ use jiff::civil::{Date, date};
 use jiff::tz::TimeZone;
 use stratavore_model::{Millis, RecordedEvent};
 
-/// One month; each is a partition.
+/// A calendar month. Each month has its own partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Month {
     year: i16,
@@ -22,7 +22,7 @@ impl Month {
     }
 
     /// The months in which these events happened.
-    pub(crate) fn all_of(events: &[RecordedEvent]) -> BTreeSet<Self> {
+    pub(crate) fn distinct_for_events(events: &[RecordedEvent]) -> BTreeSet<Self> {
         events.iter().map(|event| Self::of(event.at)).collect()
     }
 
@@ -35,28 +35,30 @@ impl Month {
         }
     }
 
-    /// The name of this month's partition. [`Self::partition`] adds a suffix if the name is in use.
-    pub(crate) fn name(self) -> String {
+    /// The name of this month's partition. [`Self::create_partition_sql`] adds a suffix if the name is in use.
+    pub(crate) fn partition_name(self) -> String {
         format!("events_{:04}_{:02}", self.year, self.month)
     }
 
-    /// The SQL that creates this month's partition. `used_names` lists table names in use, for example by a
-    /// detached partition. The table is created and then attached, because that, unlike `PARTITION OF`,
-    /// neither waits for readers nor blocks them.
-    pub(crate) fn partition(self, used_names: &[String]) -> String {
+    /// The SQL that creates this month's partition. `used_names` lists the table names that are in use, for example by a detached
+    /// partition.
+    ///
+    /// The table is created first and attached afterwards. Unlike `CREATE TABLE … PARTITION OF`, these two steps neither wait for
+    /// readers nor block them.
+    pub(crate) fn create_partition_sql(self, used_names: &[String]) -> String {
         let Self { year, month } = self;
-        let first = date(year, month, 1);
-        let end = first
+        let first_day = date(year, month, 1);
+        let upper_bound = first_day
             .last_of_month()
             .tomorrow()
             .map_or_else(|_| "MAXVALUE".to_owned(), |next| format!("'{next} 00:00:00+00'"));
-        let mut name = self.name();
+        let mut name = self.partition_name();
         while used_names.contains(&name) {
             name.push_str("_again");
         }
         format!(
             "CREATE TABLE {name} (LIKE events INCLUDING ALL); ALTER TABLE events ATTACH PARTITION {name} \
-             FOR VALUES FROM ('{first} 00:00:00+00') TO ({end})"
+             FOR VALUES FROM ('{first_day} 00:00:00+00') TO ({upper_bound})"
         )
     }
 }
@@ -71,11 +73,11 @@ mod tests {
         assert_eq!(Month::of(at("2026-11-30T23:59:59.999Z")), Month { year: 2026, month: 11 });
         assert_eq!(Month::of(at("2026-12-01T00:00:00Z")), Month { year: 2026, month: 12 });
         assert_eq!(
-            Month { year: 2026, month: 12 }.partition(&[]),
+            Month { year: 2026, month: 12 }.create_partition_sql(&[]),
             "CREATE TABLE events_2026_12 (LIKE events INCLUDING ALL); ALTER TABLE events ATTACH PARTITION events_2026_12 \
              FOR VALUES FROM ('2026-12-01 00:00:00+00') TO ('2027-01-01 00:00:00+00')"
         );
         assert_eq!(Month { year: 2026, month: 12 }.next(), Month { year: 2027, month: 1 });
-        assert!(Month::of(Millis(u64::MAX)).partition(&[]).ends_with("TO (MAXVALUE)"));
+        assert!(Month::of(Millis(u64::MAX)).create_partition_sql(&[]).ends_with("TO (MAXVALUE)"));
     }
 }

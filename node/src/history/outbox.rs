@@ -1,10 +1,15 @@
-//! The *outbox*: the messages that RabbitMQ has not confirmed yet, one for each event. The *relay* is the task that
-//! reads and publishes them (rule P28 in docs/protocol.md). With Postgres, the outbox is a table that is written together
-//! with the events. Without Postgres, it is the part of the cluster's event log after a *cursor* in the replicated state.
+//! The cluster publishes one message to RabbitMQ (the *broker*) for each of its events, under the event's id. The *outbox* holds
+//! the messages that the broker has not confirmed yet. The *relay* is the task that reads and publishes them (rule P28 in
+//! docs/protocol.md). If the cluster also exports its events to Postgres, the outbox is a table there, whose rows are written
+//! together with the events. Otherwise the outbox is the part of the cluster's event log after a *cursor*, which is stored in the
+//! replicated state.
 //!
-//! Messages with the same *key* are delivered in order, so the relay has a queue for each key ([`KeyQueues`]). The cursor
-//! has the id `upto`, up to which messages are delivered. The exceptions are the keys in its list `held`, whose messages
-//! the broker refused. Each of those is undelivered from its id `first` on.
+//! Each message has an *order key*, such as `cluster` or `runner/<id>` (a runner is a command that the cluster runs). Messages
+//! with the same key are delivered in order, so the relay has a queue for each key ([`KeyQueues`]).
+//!
+//! All messages up to the id `cursor.upto` have been delivered, with one exception: `cursor.held` lists the keys for which the
+//! broker refused a message. Each item of that list has a field `first`, the id of the key's first undelivered message. The key's
+//! later messages are undelivered too.
 
 use stratavore_model::{EventId, RecordedEvent, RelayCursor, RunnerId};
 use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
@@ -13,19 +18,19 @@ use crate::config::database::Postgresql;
 use crate::history::History;
 use crate::history::database::{self, Database};
 use crate::history::error::HistoryError;
-use crate::history::key_queues::{Depth, Failed, KeyQueues, Message, REFILL_ROWS};
+use crate::history::key_queues::{FailedAttempt, KeyQueues, Message, OutboxDepth, REFILL_ROWS};
 use crate::history::outbox_table::{self, FinishedMessage};
 
 /// The most messages in one read.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 /// Messages in the order of their ids.
 pub(crate) struct Page {
     pub(crate) messages: Vec<Message>,
-    /// The last id that was read, or `None` if there was nothing.
-    pub(crate) upto: Option<EventId>,
-    /// Whether the page was full, so that more messages may follow.
-    pub(crate) more: bool,
+    /// The id of the last row or event that was read, even if that event needed no delivery. `None` if nothing was read.
+    pub(crate) last_read: Option<EventId>,
+    /// Whether the page was full, in which case more messages might follow.
+    pub(crate) is_full: bool,
 }
 
 /// The outbox table or the event log.
@@ -38,15 +43,16 @@ impl Outbox {
     /// Connects to the outbox table.
     ///
     /// # Errors
-    /// What is wrong with the settings or the server.
+    /// Fails if the settings are invalid or the Postgres server cannot be used.
     pub(crate) async fn in_postgres(settings: &Postgresql) -> Result<Self, HistoryError> {
-        // Commits need not be durable. Losing a delivery mark only repeats a message, which is allowed.
-        let connection = Box::new(Database::connect(settings).await?.without_sync());
+        // Commits need not be durable. If Postgres forgets that a message was delivered, the message is sent again, and
+        // duplicates are allowed.
+        let connection = Box::new(Database::connect(settings).await?.with_asynchronous_commit());
         Ok(Self::Postgres { connection, settings: settings.clone() })
     }
 
     /// The key queues that the relay starts with.
-    pub(crate) fn key_queues(&self) -> KeyQueues {
+    pub(crate) fn initial_key_queues(&self) -> KeyQueues {
         match self {
             Self::Postgres { .. } => KeyQueues::default(),
             Self::Log { cursor, .. } => KeyQueues::resuming_from(cursor),
@@ -56,30 +62,32 @@ impl Outbox {
     /// The next undelivered messages after `after`, or from the start if that is `None`.
     ///
     /// # Errors
-    /// The outbox cannot be read.
-    pub(crate) async fn page(&mut self, after: Option<EventId>) -> Result<Page, HistoryError> {
+    /// Fails if the outbox cannot be read.
+    pub(crate) async fn read_page(&mut self, after: Option<EventId>) -> Result<Page, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
-                let messages = explain_errors(settings, outbox_table::page(connection, after, PAGE)).await?;
-                let (upto, more) = (messages.last().map(|last| last.id), messages.len() == PAGE);
-                Ok(Page { messages, upto, more })
+                let messages =
+                    explain_errors(settings, outbox_table::read_undelivered(connection, after, PAGE_SIZE))
+                        .await?;
+                let (last_read, is_full) = (messages.last().map(|last| last.id), messages.len() == PAGE_SIZE);
+                Ok(Page { messages, last_read, is_full })
             }
             Self::Log { raft, cursor } => {
-                let events = read_log(raft, Some(after.unwrap_or_else(|| resume_position(cursor))))?;
-                let (upto, more) = (events.last().map(|last| last.id), events.len() == PAGE);
+                let events = read_event_page(raft, Some(after.unwrap_or_else(|| resume_position(cursor))))?;
+                let (last_read, is_full) = (events.last().map(|last| last.id), events.len() == PAGE_SIZE);
                 let messages =
-                    events.iter().map(Message::of).filter(|message| is_undelivered(cursor, message));
-                Ok(Page { messages: messages.collect(), upto, more })
+                    events.iter().map(Message::from_event).filter(|message| is_undelivered(cursor, message));
+                Ok(Page { messages: messages.collect(), last_read, is_full })
             }
         }
     }
 
-    /// The oldest undelivered messages of one key up to `upto`, at most [`REFILL_ROWS`]. `last_delivered` is
-    /// the key's last delivered message.
+    /// Returns the oldest undelivered messages of `key` whose ids are at most `upto`, to refill that key's queue. It returns no
+    /// more than [`REFILL_ROWS`] messages. `last_delivered` is the id of the key's last delivered message.
     ///
     /// # Errors
-    /// The outbox cannot be read.
-    pub(crate) async fn of_key(
+    /// Fails if the outbox cannot be read.
+    pub(crate) async fn read_for_key(
         &mut self,
         key: &str,
         last_delivered: EventId,
@@ -87,28 +95,33 @@ impl Outbox {
     ) -> Result<Vec<Message>, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
-                explain_errors(settings, outbox_table::of_key(connection, key, upto)).await
+                explain_errors(settings, outbox_table::read_undelivered_for_key(connection, key, upto)).await
             }
-            Self::Log { raft, .. } => of_key_in_log(raft, key, last_delivered, upto).await,
+            Self::Log { raft, .. } => read_for_key_from_event_log(raft, key, last_delivered, upto).await,
         }
     }
 
-    /// Records the outcomes of messages in the table. Does nothing for the event log, where the cursor
-    /// records them.
+    /// Records in the outbox table which messages were confirmed and which failed. Does nothing for the event log, because the
+    /// cursor records those outcomes.
     ///
     /// # Errors
-    /// The outbox cannot be written: the messages are sent again.
-    pub(crate) async fn mark(
+    /// Fails if the outbox cannot be written. The messages are then sent again.
+    pub(crate) async fn record_outcomes(
         &mut self,
         confirmed: &[FinishedMessage],
-        failed: &[Failed],
+        failed: &[FailedAttempt],
     ) -> Result<(), HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(()) };
         if !confirmed.is_empty() {
-            explain_errors(settings, connection.rows(outbox_table::mark_delivered(confirmed))).await?;
+            explain_errors(
+                settings,
+                connection.fetch_rows(outbox_table::mark_delivered_statement(confirmed)),
+            )
+            .await?;
         }
         if !failed.is_empty() {
-            explain_errors(settings, connection.rows(outbox_table::mark_failed(failed))).await?;
+            explain_errors(settings, connection.fetch_rows(outbox_table::mark_failed_statement(failed)))
+                .await?;
         }
         Ok(())
     }
@@ -116,32 +129,37 @@ impl Outbox {
     /// Counts the undelivered messages. For the event log it counts only those that the relay has read.
     ///
     /// # Errors
-    /// The outbox cannot be queried.
-    pub(crate) async fn depth(&mut self, key_queues: &KeyQueues) -> Result<Depth, HistoryError> {
+    /// Fails if the outbox cannot be read.
+    pub(crate) async fn count_undelivered(
+        &mut self,
+        key_queues: &KeyQueues,
+    ) -> Result<OutboxDepth, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
-                explain_errors(settings, outbox_table::depth(connection)).await
+                explain_errors(settings, outbox_table::count_undelivered(connection)).await
             }
             Self::Log { .. } => Ok(key_queues.depth(crate::convert::id::now().0)),
         }
     }
 
-    /// Whether the table has an undelivered row that the relay has already passed, which happens if an
-    /// operator resets a row to undelivered. The relay has read all rows up to `read_upto`.
+    /// Whether the table has an undelivered row that the relay has read past and no longer has queued. This happens if an
+    /// operator resets a row to undelivered. `read_upto` is the id of the last row that the relay has read.
     pub(crate) async fn has_skipped_rows(
         &mut self,
         read_upto: Option<EventId>,
         key_queues: &KeyQueues,
     ) -> Result<bool, HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(false) };
-        let oldest = explain_errors(settings, outbox_table::page(connection, None, 1)).await?.pop();
-        Ok(oldest.is_some_and(|oldest| Some(oldest.id) <= read_upto && !key_queues.has(&oldest.order_key)))
+        let oldest =
+            explain_errors(settings, outbox_table::read_undelivered(connection, None, 1)).await?.pop();
+        Ok(oldest
+            .is_some_and(|oldest| Some(oldest.id) <= read_upto && !key_queues.has_key(&oldest.order_key)))
     }
 
-    /// Deletes some messages that were delivered long ago; returns whether there may be more.
+    /// Deletes some messages that were delivered long ago; returns whether more such messages might remain.
     ///
     /// # Errors
-    /// The outbox cannot be written.
+    /// Fails if the outbox cannot be written.
     pub(crate) async fn prune(&mut self) -> Result<bool, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
@@ -160,26 +178,32 @@ async fn explain_errors<T>(
     call.await.map_err(|error| database::explain(&error, settings))
 }
 
+// `History` is the part of a node that exports events to Postgres and RabbitMQ.
 impl History {
-    /// The broker's progress according to the replicated state, used when there is no outbox table.
+    /// Returns the cursor from the replicated state, or a cursor at [`Self::publishing_start`] if the state records no progress
+    /// yet for either RabbitMQ or Postgres. A cursor is used only when there is no outbox table.
     pub(crate) fn relay_cursor(&self, raft: &Handle) -> RelayCursor {
-        let stored = raft.read(|state| state.history().map(|row| row.relay.clone().unwrap_or_default()));
-        stored.unwrap_or_else(|| RelayCursor { upto: self.messaging_start(raft), held: Vec::new() })
+        let stored =
+            raft.read(|state| state.export_progress().map(|row| row.relay.clone().unwrap_or_default()));
+        stored.unwrap_or_else(|| RelayCursor { upto: self.publishing_start(raft), held: Vec::new() })
     }
 
-    /// The event after which publishing starts when a broker is first configured: the last one from before
-    /// this node started. A cluster that had no project at that time counts as new, and all its events are
-    /// published.
-    pub(crate) fn messaging_start(&self, raft: &Handle) -> EventId {
-        let node_start = self.settings.started;
-        // A segment is a run of consecutive events. Search backwards from the end of the one in which this node started.
+    /// Returns the id of the event after which publishing starts when a broker is first configured. That is the last event from
+    /// before this node started, so that an existing cluster does not publish its whole past. A cluster that had no project when
+    /// this node started counts as new. For a new cluster the result is the zero id, and all events are published.
+    pub(crate) fn publishing_start(&self, raft: &Handle) -> EventId {
+        let node_start = self.settings.node_started_at;
+        // The event log is divided into segments of consecutive events. Find the first segment that has an event from after this
+        // node started, or else the last segment. The loop below searches backwards from that segment's last event.
         let search_from = raft.read(|state| {
+            // Return `None` for a new cluster.
             state.projects().find(|project| project.created_at < node_start)?;
             let segment = state.segments().find(|segment| segment.newest >= node_start);
             segment.or_else(|| state.segments().next_back()).map(|segment| segment.last)
         });
         let Some(mut upto) = search_from else { return EventId::default() };
-        while let Ok(events) = raft.events_upto(upto, PAGE)
+        // `events_upto` returns the newest event first.
+        while let Ok(events) = raft.events_upto(upto, PAGE_SIZE)
             && let Some(oldest) = events.last()
         {
             if let Some(event) = events.iter().find(|event| event.at < node_start) {
@@ -193,8 +217,8 @@ impl History {
 
 /// The id after which a relay that resumes from `cursor` must start reading.
 pub(crate) fn resume_position(cursor: &RelayCursor) -> EventId {
-    let held = cursor.held.iter().map(|held| held.first.previous());
-    held.fold(cursor.upto, EventId::min)
+    let before_held = cursor.held.iter().map(|held| held.first.previous());
+    before_held.fold(cursor.upto, EventId::min)
 }
 
 fn is_undelivered(cursor: &RelayCursor, message: &Message) -> bool {
@@ -202,11 +226,11 @@ fn is_undelivered(cursor: &RelayCursor, message: &Message) -> bool {
     message.id > cursor.upto || cursor.held.iter().any(is_held)
 }
 
-/// Reads a page of events after `after`. If the log no longer has them, an operator has discarded them, and the
-/// page starts at the oldest kept event.
-fn read_log(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
-    let events = match raft.events_after(after, PAGE) {
-        Err(EventError::Trimmed { .. }) => raft.events_after(None, PAGE),
+/// Reads the page of events that follows the id `after`. If an operator has discarded those events from the event log, the page
+/// starts at the oldest remaining event.
+fn read_event_page(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
+    let events = match raft.events_after(after, PAGE_SIZE) {
+        Err(EventError::Trimmed { .. }) => raft.events_after(None, PAGE_SIZE),
         result => result,
     };
     events.map_err(|error| {
@@ -214,39 +238,40 @@ fn read_log(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>,
     })
 }
 
-/// [`Outbox::of_key`] for the event log.
-async fn of_key_in_log(
+/// [`Outbox::read_for_key`] for the event log.
+async fn read_for_key_from_event_log(
     raft: &Handle,
     key: &str,
     last_delivered: EventId,
     upto: EventId,
 ) -> Result<Vec<Message>, HistoryError> {
-    let is_missing =
+    let is_wanted =
         |message: &Message| message.order_key == key && message.id > last_delivered && message.id <= upto;
-    if let Some(found) = of_runner(raft, key, last_delivered) {
-        return Ok(found.into_iter().filter(is_missing).take(REFILL_ROWS).collect());
+    if let Some(found) = read_for_runner(raft, key, last_delivered) {
+        return Ok(found.into_iter().filter(is_wanted).take(REFILL_ROWS).collect());
     }
-    let (mut found, mut at) = (Vec::new(), last_delivered);
-    while found.len() < REFILL_ROWS && at < upto {
-        let events = read_log(raft, Some(at))?;
+    let (mut found, mut read_upto) = (Vec::new(), last_delivered);
+    while found.len() < REFILL_ROWS && read_upto < upto {
+        let events = read_event_page(raft, Some(read_upto))?;
         let Some(last) = events.last() else { break };
-        at = last.id;
-        found.extend(events.iter().map(Message::of).filter(is_missing));
-        // The log may be long, and reading it never yields on its own.
+        read_upto = last.id;
+        found.extend(events.iter().map(Message::from_event).filter(is_wanted));
+        // The event log can be long and reading it is synchronous, so let other tasks run between pages.
         tokio::task::yield_now().await;
     }
     found.truncate(REFILL_ROWS);
     Ok(found)
 }
 
-/// Reads a runner's messages through the index of events by runner. Returns `None` if `key` is not a
-/// runner's, or the index does not reach back to `last_delivered`.
-fn of_runner(raft: &Handle, key: &str, last_delivered: EventId) -> Option<Vec<Message>> {
+/// Reads one runner's messages, oldest first. This uses the lookup of events by runner, which avoids a scan of the event log but
+/// returns only the newest events. Returns `None` if `key` does not name a runner, or if the lookup fails or does not reach back
+/// to `last_delivered`.
+fn read_for_runner(raft: &Handle, key: &str, last_delivered: EventId) -> Option<Vec<Message>> {
     let runner: RunnerId = key.strip_prefix("runner/")?.parse().ok()?;
     let newest_first = raft.runner_events(runner, EVENTS_READ_MAX).ok()?;
     let is_complete = newest_first.len() < EVENTS_READ_MAX
         || newest_first.last().is_some_and(|oldest| oldest.id <= last_delivered);
-    is_complete.then(|| newest_first.iter().rev().map(Message::of).collect())
+    is_complete.then(|| newest_first.iter().rev().map(Message::from_event).collect())
 }
 
 #[cfg(test)]
@@ -260,16 +285,22 @@ mod tests {
     }
 
     #[test]
-    fn p28_a_relay_resumes_after_the_cursor_and_with_the_lagging_keys() {
+    fn p28_a_relay_resumes_with_the_messages_after_the_cursor_and_those_of_held_keys() {
         let held = vec![Held { key: "cluster".into(), first: id(3) }];
         let cursor = RelayCursor { upto: id(9), held };
         assert_eq!(resume_position(&cursor), id(3).previous());
-        let is_due = |index, project: Option<&str>| {
+        let needs_delivery = |index, project: Option<&str>| {
             let project = project.map(|name| name.parse().unwrap());
             let event = RecordedEvent { project, ..event(index, EventKind::QuotaSet) };
-            is_undelivered(&cursor, &Message::of(&event))
+            is_undelivered(&cursor, &Message::from_event(&event))
         };
-        assert!(!is_due(2, None) && is_due(3, None) && is_due(9, None) && is_due(10, None));
-        assert!(!is_due(9, Some("web")) && is_due(10, Some("web")));
+        // An event without a project has the key `cluster`.
+        assert!(
+            !needs_delivery(2, None)
+                && needs_delivery(3, None)
+                && needs_delivery(9, None)
+                && needs_delivery(10, None)
+        );
+        assert!(!needs_delivery(9, Some("web")) && needs_delivery(10, Some("web")));
     }
 }

@@ -1,28 +1,30 @@
-//! Reads and writes the `outbox` table in Postgres, where each event's message waits until RabbitMQ has
-//! confirmed it. The *relay* is the task that publishes these messages. All functions return the driver's
-//! errors unchanged.
+//! Reads and writes the `outbox` table in Postgres. Each event of the cluster has one message for RabbitMQ, which waits in this
+//! table until RabbitMQ has confirmed it. Messages with the same `order_key` are delivered in order. All functions return the
+//! errors of `sqlx` unchanged.
 //!
-//! An event id takes three columns (incarnation, log index, ordinal), to which `store::id` converts it. Messages with the
-//! same *key* (`order_key`) are delivered in order.
+//! A message has the id of its event. That id takes three columns: the cluster's *incarnation* (a number that each restore or
+//! forced recovery raises), the index of the Raft log entry that emitted the event, and the event's *ordinal* within that entry.
 
 use sqlx::Row;
 use sqlx::postgres::PgRow;
 use stratavore_model::{EventId, RecordedEvent};
 
 use crate::history::database::{Database, Statement, statement};
-use crate::history::key_queues::{Depth, Failed, Message, REFILL_ROWS};
-use crate::history::store::{self, event_id, insert_sql, to_bigint, unsigned};
+use crate::history::key_queues::{FailedAttempt, Message, OutboxDepth, REFILL_ROWS};
+use crate::history::store::{self, insert_sql, read_event_id, read_unsigned, to_bigint};
 use crate::history::{sql, verify};
 
-/// The id of a message that will not be sent again. If some RabbitMQ queue did not get it, the text says why.
+/// The id of a message that will not be sent again. If some RabbitMQ queue did not get the message, the second field gives the
+/// reason.
 pub(crate) type FinishedMessage = (EventId, Option<&'static str>);
 
-/// Builds the statement that inserts `messages`. Set `may_exist` if some of them may exist already.
-pub(crate) fn insert(messages: &[Message], may_exist: bool) -> Statement {
-    let column = |of: fn(&Message) -> &str| messages.iter().map(of).collect::<Vec<_>>();
-    let times: Vec<_> = messages.iter().map(|message| store::to_millis(message.occurred_at_ms)).collect();
-    with_ids(
-        statement(insert_sql(sql::INSERT_OUTBOX, may_exist)).bind(times),
+/// Builds the statement that inserts `messages`. If `skip_existing` is true, messages that are already in the table are skipped.
+pub(crate) fn insert_statement(messages: &[Message], skip_existing: bool) -> Statement {
+    let column = |field: fn(&Message) -> &str| messages.iter().map(field).collect::<Vec<_>>();
+    let times: Vec<_> =
+        messages.iter().map(|message| store::to_bigint_millis(message.occurred_at_ms)).collect();
+    bind_ids(
+        statement(insert_sql(sql::INSERT_OUTBOX, skip_existing)).bind(times),
         messages.iter().map(|message| message.id),
     )
     .bind(column(|message| &message.order_key))
@@ -33,108 +35,122 @@ pub(crate) fn insert(messages: &[Message], may_exist: bool) -> Statement {
 }
 
 /// Binds the ids as three arrays, one for each column.
-fn with_ids(statement: Statement, ids: impl Iterator<Item = EventId>) -> Statement {
-    let (incarnations, indexes, ordinals): (Vec<_>, Vec<_>, Vec<_>) = ids.map(store::id).collect();
+fn bind_ids(statement: Statement, ids: impl Iterator<Item = EventId>) -> Statement {
+    let (incarnations, indexes, ordinals): (Vec<_>, Vec<_>, Vec<_>) = ids.map(store::id_columns).collect();
     statement.bind(incarnations).bind(indexes).bind(ordinals)
 }
 
-/// The last event for which a message was created.
-pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
-    database.rows(statement(sql::NEWEST_MESSAGE)).await?.first().map(event_id).transpose()
+/// Returns the id of the last event for which a message was created.
+pub(crate) async fn read_newest_id(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
+    database.fetch_rows(statement(sql::NEWEST_MESSAGE_ID)).await?.first().map(read_event_id).transpose()
 }
 
-/// Records that publishing starts after `event`, by inserting its message as already delivered.
-pub(crate) async fn begin_after(database: &mut Database, event: &RecordedEvent) -> Result<(), sqlx::Error> {
-    let mut tx = database.begin("").await?;
-    let may_exist = true;
-    if insert(&[Message::of(event)], may_exist).execute(&mut *tx).await?.rows_affected() > 0 {
-        mark_delivered(&[(event.id, Some("skipped"))]).execute(&mut *tx).await?;
+/// Records that only the events after `event` are to be published. It inserts the message for `event` and marks it as delivered.
+/// That is enough, because messages are created only for the events after the table's newest message ([`read_newest_id`]).
+pub(crate) async fn start_publishing_after(
+    database: &mut Database,
+    event: &RecordedEvent,
+) -> Result<(), sqlx::Error> {
+    // This transaction needs no Postgres settings of its own.
+    let extra_settings = "";
+    let mut tx = database.begin(extra_settings).await?;
+    let skip_existing = true;
+    if insert_statement(&[Message::from_event(event)], skip_existing).execute(&mut *tx).await?.rows_affected()
+        > 0
+    {
+        mark_delivered_statement(&[(event.id, Some("skipped"))]).execute(&mut *tx).await?;
     }
     tx.commit().await
 }
 
-/// Creates the messages for events that were written to Postgres while no broker was configured.
+/// Creates the missing messages for the events after `after`, up to and including `upto`. These events were written to Postgres
+/// while RabbitMQ was not configured.
 pub(crate) async fn backfill(
     database: &mut Database,
     after: EventId,
     upto: EventId,
 ) -> Result<(), sqlx::Error> {
-    let mut after = store::id(after);
-    while after < store::id(upto) {
+    let mut after = store::id_columns(after);
+    while after < store::id_columns(upto) {
         // This reads the table of events, not the outbox.
-        let rows = verify::page(database, after, upto).await?;
+        let rows = verify::read_page(database, after, upto).await?;
         let Some(last) = rows.last() else { break };
         after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
         let mut messages = Vec::new();
         for row in &rows {
-            messages.extend(verify::event_of(row, event_id(row)?)?.as_ref().map(Message::of));
+            messages.extend(verify::parse_event(row, read_event_id(row)?)?.as_ref().map(Message::from_event));
         }
-        let may_exist = true;
-        database.rows(insert(&messages, may_exist)).await?;
+        let skip_existing = true;
+        database.fetch_rows(insert_statement(&messages, skip_existing)).await?;
     }
     Ok(())
 }
 
-/// Undelivered messages after `after`, oldest first, at most `limit`.
-pub(crate) async fn page(
+/// Returns up to `limit` undelivered messages whose id is greater than `after`, the oldest first.
+pub(crate) async fn read_undelivered(
     database: &mut Database,
     after: Option<EventId>,
     limit: usize,
 ) -> Result<Vec<Message>, sqlx::Error> {
     // Every real id is greater than (-1, -1, -1).
-    let after = after.map_or((-1, -1, -1), store::id);
-    let page = statement(sql::OUTBOX_PAGE).bind(after.0).bind(after.1).bind(after.2).bind(limit as i64);
-    database.rows(page).await?.iter().map(message_of_row).collect()
+    let after = after.map_or((-1, -1, -1), store::id_columns);
+    let query = statement(sql::OUTBOX_PAGE).bind(after.0).bind(after.1).bind(after.2).bind(limit as i64);
+    database.fetch_rows(query).await?.iter().map(parse_message).collect()
 }
 
-/// The oldest undelivered messages of one key up to `upto`, at most [`REFILL_ROWS`].
-pub(crate) async fn of_key(
+/// Returns the oldest undelivered messages that have this `order_key` and an id of at most `upto`. It returns no more than
+/// [`REFILL_ROWS`] messages.
+pub(crate) async fn read_undelivered_for_key(
     database: &mut Database,
-    key: &str,
+    order_key: &str,
     upto: EventId,
 ) -> Result<Vec<Message>, sqlx::Error> {
-    let page = statement(sql::OUTBOX_OF_KEY)
-        .bind(key)
+    let query = statement(sql::OUTBOX_OF_KEY)
+        .bind(order_key)
         .bind(to_bigint(upto.incarnation))
         .bind(to_bigint(upto.index))
         .bind(i64::from(upto.ordinal))
         .bind(REFILL_ROWS as i64);
-    database.rows(page).await?.iter().map(message_of_row).collect()
+    database.fetch_rows(query).await?.iter().map(parse_message).collect()
 }
 
-fn message_of_row(row: &PgRow) -> Result<Message, sqlx::Error> {
+fn parse_message(row: &PgRow) -> Result<Message, sqlx::Error> {
     Ok(Message {
-        id: event_id(row)?,
+        id: read_event_id(row)?,
         order_key: row.try_get(3)?,
         routing_key: row.try_get(4)?,
         kind: row.try_get(5)?,
         subject: row.try_get(6)?,
         payload: row.try_get(7)?,
-        attempts: u32::try_from(unsigned(row, 8)?).unwrap_or(u32::MAX),
-        occurred_at_ms: unsigned(row, 9)?,
+        attempts: u32::try_from(read_unsigned(row, 8)?).unwrap_or(u32::MAX),
+        occurred_at_ms: read_unsigned(row, 9)?,
     })
 }
 
-/// Builds the statement that marks messages as delivered.
-pub(crate) fn mark_delivered(finished: &[FinishedMessage]) -> Statement {
-    with_ids(statement(sql::MARK_DELIVERED), finished.iter().map(|(id, _)| *id))
-        .bind(finished.iter().map(|(_, why)| *why).collect::<Vec<_>>())
+/// Builds the statement that marks messages as delivered, so that they are not sent again. This includes the messages that some
+/// queue did not get; their reason is stored with the mark.
+pub(crate) fn mark_delivered_statement(finished: &[FinishedMessage]) -> Statement {
+    bind_ids(statement(sql::MARK_DELIVERED), finished.iter().map(|(id, _)| *id))
+        .bind(finished.iter().map(|(_, reason)| *reason).collect::<Vec<_>>())
 }
 
-/// Builds the statement that records the attempts of refused messages, which will be retried.
-pub(crate) fn mark_failed(failed: &[Failed]) -> Statement {
-    with_ids(statement(sql::MARK_FAILED), failed.iter().map(|row| row.id))
+/// Builds the statement that records the number of attempts for messages that RabbitMQ has refused and that will be retried.
+pub(crate) fn mark_failed_statement(failed: &[FailedAttempt]) -> Statement {
+    bind_ids(statement(sql::MARK_FAILED), failed.iter().map(|row| row.id))
         .bind(failed.iter().map(|row| i64::from(row.attempts)).collect::<Vec<_>>())
 }
 
-/// The number of undelivered messages, and the age of the oldest.
-pub(crate) async fn depth(database: &mut Database) -> Result<Depth, sqlx::Error> {
-    let row = database.row(statement(sql::OUTBOX_DEPTH)).await?;
+/// Returns the number of undelivered messages, and the age of the oldest.
+pub(crate) async fn count_undelivered(database: &mut Database) -> Result<OutboxDepth, sqlx::Error> {
+    let row = database.fetch_row(statement(sql::OUTBOX_DEPTH)).await?;
     let age: Option<i64> = row.try_get(1)?;
-    Ok(Depth { depth: unsigned(&row, 0)?, oldest_ms: u64::try_from(age.unwrap_or(0)).unwrap_or(0) })
+    Ok(OutboxDepth {
+        message_count: read_unsigned(&row, 0)?,
+        oldest_age_ms: u64::try_from(age.unwrap_or(0)).unwrap_or(0),
+    })
 }
 
 /// Deletes some of the messages that were delivered long ago; returns whether there were any.
 pub(crate) async fn prune(database: &mut Database) -> Result<bool, sqlx::Error> {
-    Ok(!database.rows(statement(sql::PRUNE_OUTBOX)).await?.is_empty())
+    Ok(!database.fetch_rows(statement(sql::PRUNE_OUTBOX)).await?.is_empty())
 }

@@ -1,21 +1,23 @@
-//! Matches events against the patterns of `--type`. A pattern is an event type, a prefix such as `runner.*`,
-//! the word `alerts`, or an AMQP topic pattern for routing keys, such as `runner.*.web` or `#.web`.
-//! An event's routing key is its type followed by its project or host, as in `runner.started.web`.
+//! Matches events against the patterns that a user passes to the CLI's `--type` option. A pattern is an event type, a prefix such
+//! as `runner.*`, the word `alerts` (which selects alert events), or an AMQP topic pattern for routing keys, such as
+//! `runner.*.web` or `#.web`. An event's routing key is its type followed by its project or host, as in `runner.started.web`.
 
 use stratavore_model::{EventKind, RecordedEvent};
 
 use crate::history::envelope::routing_key;
 use crate::history::query::type_matches;
 
-/// The most words in a topic pattern. Routing keys have at most four, and long patterns are slow to match.
+/// The limit on the dot-separated words in a topic pattern. It exists because long patterns are slow to match. It is generous,
+/// since a routing key has at most four words.
 const WORDS_MAX: usize = 8;
 
 /// Whether an event matches one of the patterns. An empty list matches every event.
 pub(crate) fn matches_any(event: &RecordedEvent, patterns: &[String]) -> bool {
+    // This handles the empty list, and every kind of pattern except topic patterns.
     if type_matches(event.kind.as_str(), patterns) {
         return true;
     }
-    let mut topics = patterns.iter().filter(|pattern| is_short(pattern)).peekable();
+    let mut topics = patterns.iter().filter(|pattern| is_within_word_limit(pattern)).peekable();
     if topics.peek().is_none() {
         return false;
     }
@@ -27,24 +29,26 @@ pub(crate) fn matches_any(event: &RecordedEvent, patterns: &[String]) -> bool {
 /// Whether any event could match the pattern. If none could, the pattern is a typo.
 pub(crate) fn can_match(pattern: &String) -> bool {
     let words: Vec<&str> = pattern.split('.').collect();
-    // A routing key may end in any project or host name, so each word of the pattern is tried as that name.
-    let fits_key = |kind: &str| {
+    // Whether the pattern could match the routing key of an event of this type. The key is the type, optionally followed by an
+    // arbitrary project or host name. Trying each of the pattern's own words as that name covers all names that could match.
+    let can_match_routing_key = |kind: &str| {
         let kind: Vec<&str> = kind.split('.').collect();
         topic_matches(&words, &kind)
             || words.iter().any(|name| topic_matches(&words, &[&kind[..], &[*name]].concat()))
     };
-    is_short(pattern)
-        && EventKind::ALL
-            .iter()
-            .any(|kind| type_matches(kind.as_str(), std::slice::from_ref(pattern)) || fits_key(kind.as_str()))
+    is_within_word_limit(pattern)
+        && EventKind::ALL.iter().any(|kind| {
+            type_matches(kind.as_str(), std::slice::from_ref(pattern)) || can_match_routing_key(kind.as_str())
+        })
 }
 
 /// Whether the pattern has at most [`WORDS_MAX`] words.
-fn is_short(pattern: &str) -> bool {
+fn is_within_word_limit(pattern: &str) -> bool {
     pattern.split('.').nth(WORDS_MAX).is_none()
 }
 
-/// AMQP's rule: `*` is one word, `#` is any number of words.
+/// Matches the words of a routing key against a pattern. As in AMQP, `*` matches exactly one word, and `#` matches zero or more
+/// words.
 fn topic_matches(pattern: &[&str], words: &[&str]) -> bool {
     match (pattern.split_first(), words.split_first()) {
         (None, None) => true,
@@ -68,7 +72,7 @@ mod tests {
     fn patterns_match_types_alerts_and_routing_keys() {
         let mut started = event(1, EventKind::RunnerStarted);
         started.project = Some("web".parse().unwrap());
-        let wants = |pattern: &str| matches_any(&started, &[pattern.to_owned()]);
+        let matches_started = |pattern: &str| matches_any(&started, &[pattern.to_owned()]);
         for pattern in [
             "runner.started",
             "runner.*",
@@ -78,10 +82,10 @@ mod tests {
             "#",
             "runner.started.web",
         ] {
-            assert!(wants(pattern) && can_match(&pattern.to_owned()), "{pattern}");
+            assert!(matches_started(pattern) && can_match(&pattern.to_owned()), "{pattern}");
         }
         for pattern in ["runner.stopped", "runner.*.api", "*.web", "alerts", "runner", "#.api"] {
-            assert!(!wants(pattern), "{pattern}");
+            assert!(!matches_started(pattern), "{pattern}");
         }
         assert!(matches_any(&event(1, EventKind::SystemAlert), &["alerts".to_owned()]));
         assert!(matches_any(&started, &[]));

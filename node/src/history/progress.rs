@@ -1,6 +1,9 @@
-//! The shared status of the *projector*, which copies events to Postgres, and of the *relay*, which publishes
-//! them to RabbitMQ. Both record their progress and their errors here. Metrics, health checks and the
-//! trimming of the event log read the status. The projector also uses it to wake the relay.
+//! The status of the export of the cluster's events. Two tasks on the leader do the export: the *projector* copies events to
+//! Postgres, and the *relay* publishes each event as a message to RabbitMQ. Both record their progress and their problems here.
+//! Metrics, health checks and the deletion of old events read the status.
+//!
+//! If Postgres is configured, the relay reads its messages from a table that the projector fills. The projector therefore also
+//! uses the status to wake the relay after each commit.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,194 +12,219 @@ use stratavore_model::{EventId, Millis};
 use tokio::sync::watch;
 
 use crate::history::error::HistoryError;
-use crate::history::key_queues::{DeliveryProgress, Depth};
+use crate::history::key_queues::{DeliveryProgress, OutboxDepth};
 use crate::history::metrics::HistoryCounters;
-use crate::history::retention::Projected;
+use crate::history::retention::PostgresCursor;
 
-const PROJECTION: &str = "projection into Postgres";
+const PROJECTOR_LABEL: &str = "projection into Postgres";
 
-const RELAY: &str = "relay to RabbitMQ";
+const RELAY_LABEL: &str = "relay to RabbitMQ";
 
-/// The handle of the status. Cheap to clone.
+/// A shared handle to the current [`Progress`]. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ExportStatus(Arc<Inner>);
 
 struct Inner {
     progress: Mutex<Progress>,
-    /// Changes whenever the projector commits, which wakes the relay.
-    committed: watch::Sender<u64>,
+    /// Counts the projector's commits to Postgres. Each change wakes the relay.
+    commit_count: watch::Sender<u64>,
     counters: HistoryCounters,
 }
 
-/// The status at one moment.
+/// The progress and the problems of the export at one moment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
-    /// Whether this node leads. Otherwise the other fields are empty.
-    pub(crate) leads: bool,
+    /// Whether this node is the Raft leader. If it is not, the other fields are empty.
+    pub(crate) is_leader: bool,
     /// The last event in Postgres, once that is known.
-    pub(crate) projected: Option<Projected>,
+    pub(crate) projected: Option<PostgresCursor>,
     /// The problem that currently blocks the projector.
-    pub(crate) projector: Option<HistoryError>,
+    pub(crate) projector_problem: Option<HistoryError>,
     /// The problem that currently blocks the relay.
-    pub(crate) relay: Option<HistoryError>,
+    pub(crate) relay_problem: Option<HistoryError>,
     /// How many messages wait for the relay, and the age of the oldest.
-    pub(crate) outbox: Depth,
-    /// Why next month's table partition cannot be created in Postgres. This will stop the projector when the month ends.
-    pub(crate) next_month: Option<HistoryError>,
-    /// How many messages the relay has given up on (*parked*) because a broker queue is still full.
-    pub(crate) parked: u64,
-    /// How many messages matched no queue in this Raft term, and the routing key of the last one.
+    pub(crate) outbox: OutboxDepth,
+    /// The problem that prevents creating next month's table partition in Postgres. Unless it is solved, the projector will stop
+    /// when this month ends.
+    pub(crate) next_partition_problem: Option<HistoryError>,
+    /// How many messages the relay has given up on (*parked*) because a RabbitMQ queue kept refusing them, most likely because it
+    /// is full.
+    pub(crate) parked_count: u64,
+    /// How many messages RabbitMQ could not route to any queue during this Raft term, and the routing key of the last such
+    /// message.
     pub(crate) unrouted: Option<(u64, String)>,
-    /// Without Postgres: the position up to which the broker has everything.
+    /// The position in the event log up to which RabbitMQ has all messages. This is set only if Postgres is not configured, in
+    /// which case the relay reads the event log directly.
     pub(crate) relayed: Option<DeliveryProgress>,
 }
 
 impl Progress {
     /// The problem to report while messages are parked.
-    pub(crate) fn full_queue(&self) -> Option<HistoryError> {
-        (self.parked > 0).then(|| HistoryError::new(
- format!("{} messages are parked: a queue refuses them, most likely a full one; the other queues have them", self.parked),
- "find it with `rabbitmqctl list_queues`, make room, then `stratavore history replay --queue NAME --since TIME`"))
+    pub(crate) fn full_queue_error(&self) -> Option<HistoryError> {
+        (self.parked_count > 0).then(|| {
+            let description = format!(
+                "{} messages are parked: a queue refuses them, most likely because it is full; \
+                 the other queues have received them",
+                self.parked_count
+            );
+            let advice = "find the queue with `rabbitmqctl list_queues`, make room in it, \
+                          then run `stratavore history replay --queue NAME --since TIME`";
+            HistoryError::new(description, advice)
+        })
     }
 
-    /// Problems that waiting does not fix (rule P27 in docs/protocol.md), and messages that the broker keeps
-    /// refusing (rule P28).
+    /// Returns the texts of the current alarms. There is an alarm for each problem that needs an operator (rule P27 in
+    /// docs/protocol.md), and one for parked messages (rule P28).
     pub(crate) fn alarms(&self) -> Vec<String> {
-        let stalled = |what: &str, problem: &Option<HistoryError>| {
+        let stopped_alarm = |task_label: &str, problem: &Option<HistoryError>| {
             problem
                 .as_ref()
-                .filter(|problem| problem.stalled)
-                .map(|problem| format!("{what} has stopped: {problem}"))
+                .filter(|problem| problem.needs_operator)
+                .map(|problem| format!("{task_label} has stopped: {problem}"))
         };
-        let parked = self.full_queue().map(|problem| problem.to_string());
-        let month = self.next_month.as_ref().map(|problem| format!("{PROJECTION} will stop: {problem}"));
-        [stalled(PROJECTION, &self.projector), stalled(RELAY, &self.relay), parked, month]
-            .into_iter()
-            .flatten()
-            .collect()
+        let parked_alarm = self.full_queue_error().map(|problem| problem.to_string());
+        let partition_alarm = self
+            .next_partition_problem
+            .as_ref()
+            .map(|problem| format!("{PROJECTOR_LABEL} will stop: {problem}"));
+        [
+            stopped_alarm(PROJECTOR_LABEL, &self.projector_problem),
+            stopped_alarm(RELAY_LABEL, &self.relay_problem),
+            parked_alarm,
+            partition_alarm,
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 }
 
 impl ExportStatus {
     pub(crate) fn new() -> Result<Self, prometheus::Error> {
-        let (committed, _) = watch::channel(0);
-        Ok(Self(Arc::new(Inner { progress: Mutex::default(), committed, counters: HistoryCounters::new()? })))
+        let (commit_count, _) = watch::channel(0);
+        Ok(Self(Arc::new(Inner {
+            progress: Mutex::default(),
+            commit_count,
+            counters: HistoryCounters::new()?,
+        })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Progress> {
         self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn counted(&self) -> &HistoryCounters {
+    pub(crate) fn counters(&self) -> &HistoryCounters {
         &self.0.counters
     }
 
-    /// Returns a copy of the current status.
-    pub(crate) fn now(&self) -> Progress {
+    /// Returns a copy of the current progress.
+    pub(crate) fn progress(&self) -> Progress {
         self.lock().clone()
     }
 
+    /// Resets the status when this node becomes the leader.
     pub(crate) fn begin_term(&self) {
-        *self.lock() = Progress { leads: true, ..Progress::default() };
+        *self.lock() = Progress { is_leader: true, ..Progress::default() };
     }
 
+    /// Clears the status when this node stops being the leader.
     pub(crate) fn end_term(&self) {
         *self.lock() = Progress::default();
     }
 
-    /// The last event in Postgres, once the projector has read that in this term.
-    pub(crate) fn projected(&self) -> Option<Projected> {
+    /// The last event in Postgres. `None` until the projector has looked that event up during this Raft term.
+    pub(crate) fn last_projected_event(&self) -> Option<PostgresCursor> {
         self.lock().projected
     }
 
     /// Records that Postgres has all events up to `upto`. `at` is the time of that event.
-    pub(crate) fn committed(&self, upto: EventId, at: Millis) {
-        self.lock().projected = Some(Projected { upto, at });
-        self.0.committed.send_modify(|n| *n = n.wrapping_add(1));
+    pub(crate) fn record_commit(&self, upto: EventId, at: Millis) {
+        self.lock().projected = Some(PostgresCursor { last_event: upto, at });
+        self.0.commit_count.send_modify(|n| *n = n.wrapping_add(1));
     }
 
     /// Returns a receiver that is notified whenever the projector commits.
-    pub(crate) fn commits(&self) -> watch::Receiver<u64> {
-        self.0.committed.subscribe()
+    pub(crate) fn subscribe_to_commits(&self) -> watch::Receiver<u64> {
+        self.0.commit_count.subscribe()
     }
 
-    /// Records the problem that blocks the projector, and logs it once.
-    pub(crate) fn set_projector_error(&self, problem: HistoryError) {
+    /// Records the problem that blocks the projector, and logs it unless it is already recorded.
+    pub(crate) fn set_projector_problem(&self, problem: HistoryError) {
         let mut progress = self.lock();
-        if progress.projector.as_ref() != Some(&problem) {
-            log_problem(PROJECTION, &problem);
-            progress.projector = Some(problem);
+        if progress.projector_problem.as_ref() != Some(&problem) {
+            log_problem(PROJECTOR_LABEL, &problem);
+            progress.projector_problem = Some(problem);
         }
     }
 
-    /// Records the problem that blocks the relay, and logs it once.
-    pub(crate) fn set_relay_error(&self, problem: HistoryError) {
+    /// Records the problem that blocks the relay, and logs it unless it is already recorded.
+    pub(crate) fn set_relay_problem(&self, problem: HistoryError) {
         let mut progress = self.lock();
-        if progress.relay.as_ref() != Some(&problem) {
-            log_problem(RELAY, &problem);
-            progress.relay = Some(problem);
+        if progress.relay_problem.as_ref() != Some(&problem) {
+            log_problem(RELAY_LABEL, &problem);
+            progress.relay_problem = Some(problem);
         }
     }
 
-    pub(crate) fn clear_projector_error(&self) {
-        self.lock().projector = None;
+    pub(crate) fn clear_projector_problem(&self) {
+        self.lock().projector_problem = None;
     }
 
     /// Records or clears the problem with next month's partition, and logs it when it first appears.
-    pub(crate) fn next_month(&self, problem: Option<HistoryError>) {
+    pub(crate) fn set_next_partition_problem(&self, problem: Option<HistoryError>) {
         let mut progress = self.lock();
-        if let (None, Some(problem)) = (&progress.next_month, &problem) {
-            tracing::warn!("{PROJECTION} will stop: {problem}");
+        if let (None, Some(problem)) = (&progress.next_partition_problem, &problem) {
+            tracing::warn!("{PROJECTOR_LABEL} will stop: {problem}");
         }
-        progress.next_month = problem;
+        progress.next_partition_problem = problem;
     }
 
     /// Records the number of parked messages, and logs an error when it rises above zero.
-    pub(crate) fn parked(&self, count: u64) {
+    pub(crate) fn set_parked_count(&self, count: u64) {
         let mut progress = self.lock();
-        if std::mem::replace(&mut progress.parked, count) == 0
-            && let Some(problem) = progress.full_queue()
+        if std::mem::replace(&mut progress.parked_count, count) == 0
+            && let Some(problem) = progress.full_queue_error()
         {
             tracing::error!("{problem}");
         }
     }
 
-    /// Counts a message with the routing key `key` that matched no queue.
-    pub(crate) fn unrouted(&self, key: String) {
-        self.counted().unrouted();
+    /// Counts a message that RabbitMQ could not route to any queue.
+    pub(crate) fn record_unrouted(&self, routing_key: String) {
+        self.counters().count_unrouted();
         let mut progress = self.lock();
-        progress.unrouted = Some((progress.unrouted.as_ref().map_or(1, |(count, _)| count + 1), key));
+        progress.unrouted = Some((progress.unrouted.as_ref().map_or(1, |(count, _)| count + 1), routing_key));
     }
 
-    pub(crate) fn clear_relay_error(&self) {
-        self.lock().relay = None;
+    pub(crate) fn clear_relay_problem(&self) {
+        self.lock().relay_problem = None;
     }
 
-    pub(crate) fn outbox(&self, depth: Depth) {
+    pub(crate) fn set_outbox_depth(&self, depth: OutboxDepth) {
         self.lock().outbox = depth;
     }
 
-    /// Records the broker's progress, when messages come straight from the log.
-    pub(crate) fn relayed(&self, reached: DeliveryProgress) {
-        self.lock().relayed = Some(reached);
+    /// Records how far the relay has delivered the event log to RabbitMQ, when Postgres is not configured.
+    pub(crate) fn set_relayed(&self, position: DeliveryProgress) {
+        self.lock().relayed = Some(position);
     }
 }
 
-fn log_problem(what: &str, problem: &HistoryError) {
-    if problem.stalled {
-        tracing::error!("{what} has stopped: {problem}");
+fn log_problem(task_label: &str, problem: &HistoryError) {
+    if problem.needs_operator {
+        tracing::error!("{task_label} has stopped: {problem}");
     } else {
-        tracing::warn!("{what} waits: {problem}");
+        tracing::warn!("{task_label} waits: {problem}");
     }
 }
 
-/// Exponential back-off between attempts. It holds the number of waits since the last reset.
+/// Exponential back-off between attempts to reach Postgres or RabbitMQ. It holds the number of waits since the last reset.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff(u32);
 
 impl Backoff {
     const FIRST: Duration = Duration::from_millis(100);
-    /// A server that comes back is used again within this time.
+    /// The longest pause. It limits how long it takes to notice that a server has recovered.
     const MAX: Duration = Duration::from_secs(5);
 
     pub(crate) async fn wait(&mut self) {

@@ -1,11 +1,16 @@
-//! The *projector*: the leader's task that copies the event log to Postgres, one page per transaction
-//! (rule P27 in docs/protocol.md). Each transaction also moves the *cursor*, the row that names the last copied
-//! event, by compare-and-swap. So every event is written exactly once, even if another node believes that it
-//! leads.
+//! The *projector* is the Raft leader's task that copies the cluster's event log to Postgres, one batch of events per transaction
+//! (rule P27 in docs/protocol.md). Each transaction also moves the *cursor*, the row that names the last copied event, by
+//! compare-and-swap. Every event is therefore written exactly once, even if another node believes that it is the leader.
 //!
-//! A *seed* fills the tables from the whole state. A restore raises the cluster's *incarnation*; the
-//! projector then *takes over* the database from the *fork*, the last event that both histories share. An
-//! event's *link* is a hash over all events up to it. The *outbox* table holds the messages for RabbitMQ.
+//! A *seed* is a set of rows for the whole replicated state, with which the tables are filled or refilled. An event's *link* is a
+//! hash over all events up to that event. The *outbox* is the table of messages that announce events on the RabbitMQ broker.
+//! Events are *trimmed* when they are deleted from the start of the event log.
+//!
+//! Restoring a cluster from a backup raises its *incarnation* number. The restored cluster and the original are two copies of one
+//! cluster, and their histories diverge at the *fork*, the last event that they share. The restored cluster's projector *takes
+//! over* the database: it continues from the fork with its own events. The original's events after the fork stay in
+//! the database. If their ids might collide with the restored cluster's, their rows are *displaced*: moved from the `events`
+//! table to `displaced_events`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,8 +22,8 @@ use tokio::time::Instant;
 
 use crate::config::database::Postgresql;
 use crate::convert::id;
-use crate::history::cursor::{self, Begin, CursorRow, LogFacts};
-use crate::history::database::{Database, Fault, statement, with_timeout};
+use crate::history::cursor::{self, CursorRow, LogFacts, StartDecision};
+use crate::history::database::{Database, OperationError, statement, with_timeout};
 use crate::history::error::HistoryError;
 use crate::history::fork::{self, Fork};
 use crate::history::months::Month;
@@ -30,14 +35,14 @@ use crate::history::rows::Batch;
 use crate::history::store::{self, CursorMove, Write};
 use crate::history::{History, outbox, outbox_table, schema, sql};
 
-/// The interval of the periodic work, which includes showing in the cursor row that this projector is alive.
+/// How often [`Projector::do_upkeep`] runs.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long new events wait before they are written. This batches them, and keeps the work from competing
-/// with the launch that caused them. It is short because messages should reach the broker within 50 ms.
-const LINGER: Duration = Duration::from_millis(10);
+/// How long new events wait before they are written. The delay batches them, and keeps the writing from competing with the
+/// request that caused them. It is short because an event's message should reach the broker within 50 ms.
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 
-/// The task that runs for one term of this node as leader.
+/// The projector task. It runs for as long as this node is the leader.
 pub(crate) struct Projector {
     raft: Handle,
     settings: Postgresql,
@@ -49,25 +54,25 @@ pub(crate) struct Projector {
 /// The state of one connection to Postgres. After an error the projector starts a new attempt.
 pub(crate) struct Attempt {
     database: Database,
-    /// The cursor rows at the start of the attempt.
+    /// The cursor rows at the start of the attempt. Each incarnation that has used the database has a row, but only one is
+    /// active.
     cursors: Vec<CursorRow>,
-    /// The age of this incarnation, measured just before `cursors` was read.
-    age_ms: u64,
+    /// The time since this incarnation began, measured just before `cursors` was read.
+    incarnation_age_ms: u64,
     /// The months whose partition of the `events` table is known to exist.
-    months: BTreeSet<Month>,
-    /// The cluster's id.
-    cluster: String,
+    partitioned_months: BTreeSet<Month>,
+    cluster_id: String,
     incarnation: u64,
-    /// The position of the cursor: the last event written.
-    at: EventId,
-    /// The link of the event `at`.
-    link: Option<Link>,
-    /// The newest row of `events` at the start of the attempt. Events up to it may already have rows.
-    newest: Option<EventId>,
+    /// The event that the cursor names, which is the last event written.
+    cursor_event: EventId,
+    /// The link of `cursor_event`.
+    cursor_link: Option<Link>,
+    /// The newest event in the `events` table at the start of the attempt. Events up to this id might already have rows.
+    newest_stored_event: Option<EventId>,
     /// Reads the cluster's event log, and turns events into rows.
     reader: Reader,
     /// The budget and quota rows that were last written.
-    quotas: Option<QuotaRows>,
+    written_quotas: Option<QuotaRows>,
 }
 
 impl Projector {
@@ -76,7 +81,7 @@ impl Projector {
             raft,
             settings: history.settings.postgresql.clone(),
             history: history.clone(),
-            status: history.shared.clone(),
+            status: history.export_status.clone(),
         }
     }
 
@@ -84,265 +89,319 @@ impl Projector {
     pub(crate) async fn run(self) {
         let mut backoff = Backoff::default();
         loop {
-            let Err(fault) = Box::pin(self.follow(&mut backoff)).await;
-            self.status.set_projector_error(fault.explain(&self.settings));
+            let Err(error) = Box::pin(self.run_attempt(&mut backoff)).await;
+            self.status.set_projector_problem(error.explain(&self.settings));
             backoff.wait().await;
         }
     }
 
-    /// Connects, finds the position, and follows the log.
-    async fn follow(&self, backoff: &mut Backoff) -> Result<std::convert::Infallible, Fault> {
+    /// Connects, decides where to resume, and then copies new events until an error occurs.
+    async fn run_attempt(&self, backoff: &mut Backoff) -> Result<std::convert::Infallible, OperationError> {
         let mut attempt = self.connect().await?;
-        self.begin(&mut attempt).await?;
-        // If the event was trimmed, its time is unknown. Time 0 then prevents all trimming by age.
-        let time = fork::event_at(&self.raft, attempt.at)?.map_or(Millis(0), |event| event.at);
-        self.status.committed(attempt.at, time);
-        let mut applied = self.raft.applied();
+        self.prepare_database(&mut attempt).await?;
+        // Tell the rest of the node how far the copy has come, with the time of the cursor's event. The node trims events that
+        // exceed an age limit, but only if they are older than this time. If the cursor's event is already trimmed, its time is
+        // unknown. Report time 0 in that case, so that the age limit trims nothing.
+        let time = fork::event_at(&self.raft, attempt.cursor_event)?.map_or(Millis(0), |event| event.at);
+        self.status.record_commit(attempt.cursor_event, time);
+        let mut applied_index = self.raft.subscribe_to_applied_index();
         let mut last_upkeep = Instant::now();
-        let mut next = None;
+        let mut next_batch = None;
         loop {
             if last_upkeep.elapsed() >= UPKEEP_INTERVAL {
-                self.upkeep(&mut attempt).await?;
+                self.do_upkeep(&mut attempt).await?;
                 last_upkeep = Instant::now();
             }
-            if next.is_none() {
-                applied.mark_unchanged();
-                next = attempt.reader.next(attempt.at).await?;
+            if next_batch.is_none() {
+                applied_index.mark_unchanged();
+                next_batch = attempt.reader.next_batch(attempt.cursor_event).await?;
             }
-            let is_idle = next.is_none();
-            if let Some(batch) = next.take() {
-                next = self.write_and_read_next(&mut attempt, batch).await?;
+            let is_idle = next_batch.is_none();
+            if let Some(batch) = next_batch.take() {
+                next_batch = self.write_and_read_next(&mut attempt, batch).await?;
             }
-            // Reset the back-off only here, since a server that accepts connections may still refuse every
-            // write.
+            // Reset the back-off only here, since a server that accepts connections may still refuse every write.
             backoff.reset();
-            self.status.clear_projector_error();
+            self.status.clear_projector_problem();
             if is_idle
                 && let Ok(changed) =
-                    tokio::time::timeout_at(last_upkeep + UPKEEP_INTERVAL, applied.changed()).await
+                    tokio::time::timeout_at(last_upkeep + UPKEEP_INTERVAL, applied_index.changed()).await
             {
-                // `changed` fails only when the node stops. The longer sleep then avoids spinning.
-                tokio::time::sleep(if changed.is_ok() { LINGER } else { UPKEEP_INTERVAL }).await;
+                // `changed` is an error only while the node is shutting down. The longer sleep then avoids a busy loop.
+                tokio::time::sleep(if changed.is_ok() { BATCH_DELAY } else { UPKEEP_INTERVAL }).await;
             }
         }
     }
 
     /// Connects, creates the tables, and reads the cursor.
-    pub(crate) async fn connect(&self) -> Result<Attempt, Fault> {
+    pub(crate) async fn connect(&self) -> Result<Attempt, OperationError> {
         let mut database = Database::connect(&self.settings).await?;
-        let (cluster, incarnation, row_hmac, is_version_6) = self.raft.read(|state| {
+        let (cluster_id, incarnation, row_hmac, is_version_6) = self.raft.read(|state| {
             let id = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-            (id, state.incarnation(), RowHmac::of(state), state.is_at(VERSION_6))
+            (id, state.incarnation(), RowHmac::from_state(state), state.is_version_at_least(VERSION_6))
         });
-        let wanted = if is_version_6 { schema::NEWEST } else { schema::OF_FIRST_RELEASE };
-        Box::pin(schema::migrate(&mut database, &self.settings, wanted)).await?;
-        let start = EventId { incarnation, index: 0, ordinal: 0 };
-        let first = self.raft.events_after(Some(start), 1).ok().and_then(|mut events| events.pop());
-        let age_ms = first.map_or(u64::MAX, |event| id::now().since(event.at));
-        let cursors = store::cursors(&mut database).await?;
-        let (at, link) = cursor::active(&cursors).map_or((start, None), |row| (row.at, row.link));
-        let newest = store::newest(&mut database).await?;
+        // Below cluster version 6, some nodes might still run the first release of Stratavore, which knows only its own schema.
+        let schema_version =
+            if is_version_6 { schema::NEWEST_VERSION } else { schema::FIRST_RELEASE_VERSION };
+        Box::pin(schema::migrate(&mut database, &self.settings, schema_version)).await?;
+        let incarnation_start = EventId { incarnation, index: 0, ordinal: 0 };
+        let first_event =
+            self.raft.events_after(Some(incarnation_start), 1).ok().and_then(|mut events| events.pop());
+        let incarnation_age_ms = first_event.map_or(u64::MAX, |event| id::now().since(event.at));
+        let cursors = store::read_cursors(&mut database).await?;
+        let (cursor_event, cursor_link) =
+            cursor::active_row(&cursors).map_or((incarnation_start, None), |row| (row.last_event, row.link));
+        let newest_stored_event = store::read_newest_event_id(&mut database).await?;
+        // The reader builds outbox messages only for the events after `messages_after`, which `backfill_outbox` sets later.
+        // `row_hmac` signs the rows, so that tampering in Postgres can be detected.
         let reader = Reader { raft: self.raft.clone(), messages_after: None, row_hmac };
         Ok(Attempt {
             database,
             cursors,
-            age_ms,
-            months: BTreeSet::new(),
-            cluster,
+            incarnation_age_ms,
+            partitioned_months: BTreeSet::new(),
+            cluster_id,
             incarnation,
-            at,
-            link,
-            newest,
+            cursor_event,
+            cursor_link,
+            newest_stored_event,
             reader,
-            quotas: None,
+            written_quotas: None,
         })
     }
 
     /// Decides where to resume, and first seeds or takes over the database if that is needed.
-    async fn begin(&self, attempt: &mut Attempt) -> Result<(), Fault> {
-        let facts = self.facts(attempt)?;
-        // If an opening transaction is needed: how it moves the cursor, and whether events were lost before it.
-        let opening = match cursor::begin(&attempt.cursors, &attempt.cluster, &facts) {
-            Begin::Stop(problem) => return Err(problem.into()),
-            Begin::TakeOver => {
+    async fn prepare_database(&self, attempt: &mut Attempt) -> Result<(), OperationError> {
+        let facts = self.log_facts(attempt)?;
+        // `opening` is `Some` if the tables need a seed (see `write_opening`). It holds how the cursor moves, and whether there
+        // is a gap, which means that events were trimmed before they were copied.
+        let opening = match cursor::decide_start(&attempt.cursors, &attempt.cluster_id, &facts) {
+            StartDecision::Stop(problem) => return Err(problem.into()),
+            StartDecision::TakeOver => {
                 let fork = Fork::find(&mut attempt.database, &self.raft, &attempt.cursors).await?;
                 return self.take_over(attempt, fork, &facts).await;
             }
-            Begin::Resume => None,
-            Begin::First => Some((CursorMove::First, facts.trimmed_upto.is_some())),
-            Begin::Rebuild { gap } => Some((CursorMove::Forward { from: attempt.at, rebuilt: true }, gap)),
+            StartDecision::Resume => None,
+            StartDecision::Initialize => Some((CursorMove::First, facts.trimmed_upto.is_some())),
+            StartDecision::Rebuild { gap } => {
+                Some((CursorMove::Forward { from: attempt.cursor_event, rebuilt: true }, gap))
+            }
         };
-        let publish_after = self.catch_up_messages(attempt).await?;
-        if let Some((cursor, gap)) = opening {
-            self.write_opening(attempt, cursor, gap).await?;
+        let publish_after = self.backfill_outbox(attempt).await?;
+        if let Some((cursor_move, has_gap)) = opening {
+            self.write_opening(attempt, cursor_move, has_gap).await?;
         }
         if let Some(after) = publish_after
             && let Some(event) = fork::event_at(&self.raft, after)?
         {
-            with_timeout(outbox_table::begin_after(&mut attempt.database, &event)).await?;
+            with_timeout(outbox_table::start_publishing_after(&mut attempt.database, &event)).await?;
         }
         Ok(())
     }
 
-    /// Implements `stratavore history rebuild`. It may run on any node, provided that the node caught up
-    /// after the attempt's cursors were read.
-    pub(crate) async fn rebuild(&self, mut attempt: Attempt, take_over: bool) -> Result<(), Fault> {
-        cursor::check_cluster(&attempt.cursors, &attempt.cluster)?;
-        let facts = self.facts(&attempt)?;
-        let row = cursor::active(&attempt.cursors).ok_or_else(|| {
-            HistoryError::new("Postgres has no history of this cluster yet", "wait for the first projection")
+    /// Implements `stratavore history rebuild`. If the cursor is this cluster's own, this asks the leader's projector to refill
+    /// the tables. Otherwise it takes over the database, which in some cases requires `--take-over` (`allows_takeover`).
+    ///
+    /// Any node can call this, but it must catch up with the leader after [`Self::connect`] has read the cursors. A lagging node
+    /// would mistake its leader's cursor for that of another copy of the cluster.
+    pub(crate) async fn rebuild(
+        &self,
+        mut attempt: Attempt,
+        allows_takeover: bool,
+    ) -> Result<(), OperationError> {
+        cursor::check_cluster(&attempt.cursors, &attempt.cluster_id)?;
+        let facts = self.log_facts(&attempt)?;
+        let row = cursor::active_row(&attempt.cursors).ok_or_else(|| {
+            HistoryError::new(
+                "Postgres has no history of this cluster yet",
+                "wait until the first events have been copied",
+            )
         })?;
         if cursor::is_ours(row, &facts) {
             attempt
                 .database
-                .rows(statement(sql::REQUEST_REBUILD).bind(store::to_bigint(row.incarnation)))
+                .fetch_rows(statement(sql::REQUEST_REBUILD).bind(store::to_bigint(row.incarnation)))
                 .await?;
             return Ok(());
         }
         let fork = Fork::find(&mut attempt.database, &self.raft, &attempt.cursors).await?;
-        // `displaces` means that a takeover would move rows of the other history out of the `events` table.
-        if !take_over && (fork.displaces || row.incarnation != attempt.incarnation) {
-            return Err(HistoryError::stalled(
-                "the database is held by another copy of this cluster",
-                cursor::TAKE_OVER,
+        // Require `--take-over` if the other copy's rows would be displaced, or if the cursor belongs to another incarnation.
+        if !allows_takeover && (fork.must_displace_rows || row.incarnation != attempt.incarnation) {
+            return Err(HistoryError::needing_operator(
+                "the database is in use by another copy of this cluster",
+                cursor::TAKE_OVER_ADVICE,
             )
             .into());
         }
         self.take_over(&mut attempt, fork, &facts).await
     }
 
-    /// Takes over the database. The first events after the fork are written in the same transaction, so that
-    /// the other copy of the cluster cannot mistake the new cursor for its own.
-    async fn take_over(&self, attempt: &mut Attempt, fork: Fork, facts: &LogFacts) -> Result<(), Fault> {
-        if fork.displaces {
-            Box::pin(schema::migrate(&mut attempt.database, &self.settings, schema::NEWEST)).await?;
+    /// Takes over the database. The transaction that writes the new cursor also writes this cluster's first events after the
+    /// fork. Otherwise the cursor would name the fork, which both copies of the cluster have, and the other copy could mistake
+    /// the cursor for its own.
+    async fn take_over(
+        &self,
+        attempt: &mut Attempt,
+        fork: Fork,
+        facts: &LogFacts,
+    ) -> Result<(), OperationError> {
+        // Displacing the other copy's rows requires the newest schema.
+        if fork.must_displace_rows {
+            Box::pin(schema::migrate(&mut attempt.database, &self.settings, schema::NEWEST_VERSION)).await?;
         }
         // Continue from the last event that both histories share.
-        (attempt.at, attempt.link) = fork.shared;
-        self.catch_up_messages(attempt).await?;
-        // Outbox rows after the fork belong to the other history.
-        attempt.reader.messages_after = attempt.reader.messages_after.min(Some(attempt.at));
-        let gap = facts.is_trimmed_after(attempt.at);
-        self.write_opening(attempt, CursorMove::TakeOver(fork), gap).await
+        (attempt.cursor_event, attempt.cursor_link) = fork.shared;
+        self.backfill_outbox(attempt).await?;
+        // Outbox rows after the fork belong to the other copy's events, so this cluster's events after the fork still need
+        // messages.
+        attempt.reader.messages_after = attempt.reader.messages_after.min(Some(attempt.cursor_event));
+        let has_gap = facts.is_trimmed_after(attempt.cursor_event);
+        self.write_opening(attempt, CursorMove::TakeOver(fork), has_gap).await
     }
 
-    /// Creates the outbox rows that a leader without a broker has left out (rule P28). If the outbox is
-    /// empty, publishing is being switched on, and this returns the event after which it starts.
-    async fn catch_up_messages(&self, attempt: &mut Attempt) -> Result<Option<EventId>, Fault> {
+    /// Creates the outbox rows for events that were copied by a leader with no broker configured (rule P28). An empty outbox
+    /// means that publishing is being switched on. In that case this returns the event after which publishing starts.
+    async fn backfill_outbox(&self, attempt: &mut Attempt) -> Result<Option<EventId>, OperationError> {
         if !self.history.settings.rabbitmq.is_configured() {
             return Ok(None);
         }
-        let newest = outbox_table::newest(&mut attempt.database).await?;
-        let after = match newest {
-            Some(newest) => newest,
+        let newest_message = outbox_table::read_newest_id(&mut attempt.database).await?;
+        let after = match newest_message {
+            Some(newest_message) => newest_message,
             None if attempt.cursors.is_empty() => {
+                // The database is new. Before Postgres was configured, any messages were published straight from the event log.
+                // `relay_cursor` records how far that got. Continue from there.
                 outbox::resume_position(&self.history.relay_cursor(&self.raft))
             }
-            None => self.history.messaging_start(&self.raft).min(attempt.at),
+            None => self.history.publishing_start(&self.raft).min(attempt.cursor_event),
         };
-        outbox_table::backfill(&mut attempt.database, after, attempt.at).await?;
+        outbox_table::backfill(&mut attempt.database, after, attempt.cursor_event).await?;
         attempt.reader.messages_after = Some(after);
-        Ok(newest.is_none().then_some(after))
+        Ok(newest_message.is_none().then_some(after))
     }
 
-    /// Writes the first transaction of an empty database, a takeover or a rebuild: the seed, the first events
-    /// and, with `has_gap`, a row that records lost events.
+    /// Writes the *opening* transaction, which starts an empty database, a takeover or a rebuild. It contains the seed, the first
+    /// events and, if `has_gap` is set, a row that records that events were lost.
     async fn write_opening(
         &self,
         attempt: &mut Attempt,
-        cursor: CursorMove,
+        cursor_move: CursorMove,
         has_gap: bool,
-    ) -> Result<(), Fault> {
-        let is_first = cursor == CursorMove::First;
-        let events = attempt.reader.page((!has_gap && !is_first).then_some(attempt.at))?;
+    ) -> Result<(), OperationError> {
+        let is_empty_database = cursor_move == CursorMove::First;
+        // `None` reads from the oldest event that the log still has.
+        let events =
+            attempt.reader.read_page((!has_gap && !is_empty_database).then_some(attempt.cursor_event))?;
         let gap = events.first().filter(|_| has_gap).map(|first| {
-            let reason = match is_first {
-                true => "earlier events were cut before history was switched on".to_owned(),
-                false => format!("events after {} were cut before they were projected", attempt.at),
+            let reason = match is_empty_database {
+                true => "earlier events were deleted before history was switched on".to_owned(),
+                false => format!(
+                    "events after {} were deleted before they were copied to Postgres",
+                    attempt.cursor_event
+                ),
             };
             let link = self.raft.read(|state| state.link_before(first.id));
-            let gap = Gap { before: first.id, at: first.at, reason, link };
-            let hmac = attempt.reader.row_hmac.gap(&gap);
+            let gap = Gap { next_event: first.id, at: first.at, reason, link };
+            let hmac = attempt.reader.row_hmac.compute_for_gap(&gap);
             (gap, hmac)
         });
         let with_seed = true;
-        let (batch, seed) = attempt.reader.rows(events, with_seed);
-        let write = Write { seed, gap, ..attempt.transaction(cursor, batch) };
-        Box::pin(self.write(attempt, &write)).await?;
+        let (batch, seed) = attempt.reader.build_batch(events, with_seed);
+        let write = Write { seed, gap, ..attempt.build_transaction(cursor_move, batch) };
+        Box::pin(self.commit(attempt, &write)).await?;
         let what = if has_gap { "with a gap" } else { "without a gap" };
         tracing::info!(upto = %write.upto, "history in Postgres was started or reseeded {what}");
         Ok(())
     }
 
     /// Writes `batch` while reading the next one, which it returns.
-    async fn write_and_read_next(&self, attempt: &mut Attempt, batch: Batch) -> Result<Option<Batch>, Fault> {
-        let Some((upto, at)) = batch.events.last().map(|last| (last.id, last.at)) else { return Ok(None) };
+    async fn write_and_read_next(
+        &self,
+        attempt: &mut Attempt,
+        batch: Batch,
+    ) -> Result<Option<Batch>, OperationError> {
+        let Some((upto, upto_time)) = batch.events.last().map(|last| (last.id, last.at)) else {
+            return Ok(None);
+        };
         if upto.incarnation > attempt.incarnation {
-            return Err(HistoryError::new("the incarnation was raised", "the history follows").into());
+            return Err(HistoryError::new(
+                "the cluster has a new incarnation",
+                "wait: copying restarts with the new incarnation",
+            )
+            .into());
         }
-        let write = attempt.transaction(CursorMove::Forward { from: attempt.at, rebuilt: false }, batch);
+        let write = attempt
+            .build_transaction(CursorMove::Forward { from: attempt.cursor_event, rebuilt: false }, batch);
         let reader = attempt.reader.clone();
-        let writing = async { self.write(attempt, &write).await.map(|()| self.status.committed(upto, at)) };
-        let (written, next) = tokio::join!(writing, reader.next(upto));
+        let writing =
+            async { self.commit(attempt, &write).await.map(|()| self.status.record_commit(upto, upto_time)) };
+        let (written, next) = tokio::join!(writing, reader.next_batch(upto));
         written?;
         Ok(next?)
     }
 
-    /// Runs one transaction, and advances the attempt's position.
-    async fn write(&self, attempt: &mut Attempt, write: &Write) -> Result<(), Fault> {
-        for month in Month::all_of(&write.batch.events) {
-            self.make_month(attempt, month).await?;
+    /// Runs one transaction, and advances the attempt's `cursor_event`.
+    async fn commit(&self, attempt: &mut Attempt, write: &Write) -> Result<(), OperationError> {
+        for month in Month::distinct_for_events(&write.batch.events) {
+            self.ensure_partition(attempt, month).await?;
         }
-        if !with_timeout(Box::pin(store::write(&mut attempt.database, write))).await? {
+        if !with_timeout(Box::pin(store::run_transaction(&mut attempt.database, write))).await? {
             return Err(HistoryError::new(
                 "another node has moved the cursor",
-                "nothing was written here; the cursor is read again",
+                "nothing was written here; the cursor will be read again",
             )
             .into());
         }
-        (attempt.at, attempt.link) = (write.upto, write.link);
-        self.status.counted().projected(write.batch.events.len());
+        (attempt.cursor_event, attempt.cursor_link) = (write.upto, write.upto_link);
+        self.status.counters().count_projected(write.batch.events.len());
         Ok(())
     }
 
     /// Creates the month's partition of the `events` table, unless this attempt has already done so.
-    async fn make_month(&self, attempt: &mut Attempt, month: Month) -> Result<(), Fault> {
-        if attempt.months.contains(&month) {
+    async fn ensure_partition(&self, attempt: &mut Attempt, month: Month) -> Result<(), OperationError> {
+        if attempt.partitioned_months.contains(&month) {
             return Ok(());
         }
-        if let Err(error) = with_timeout(Box::pin(store::make_month(&mut attempt.database, month))).await {
+        if let Err(error) =
+            with_timeout(Box::pin(store::create_month_partition(&mut attempt.database, month))).await
+        {
+            // If Postgres has refused because the user lacks a privilege, report that instead, since it is the clearer error.
             if error.as_database_error().is_some() {
                 schema::check_ddl_rights(&mut attempt.database, &self.settings).await?;
             }
             return Err(error.into());
         }
-        attempt.months.insert(month);
+        attempt.partitioned_months.insert(month);
         Ok(())
     }
 
-    /// The periodic work. It updates the cursor's timestamp, and fails if another writer has changed the
-    /// cursor. It writes budgets and quotas. And it creates next month's partition early, which leaves weeks
-    /// to fix any problem.
-    async fn upkeep(&self, attempt: &mut Attempt) -> Result<(), Fault> {
-        let (at_incarnation, at_index, at_ordinal) = store::id(attempt.at);
+    /// Does the periodic work:
+    ///
+    /// - Updates the cursor's timestamp, which shows that this projector is alive. Fails if another writer has changed the
+    ///   cursor.
+    /// - Writes the budgets and quotas, if they have changed.
+    /// - Creates next month's partition early, which leaves weeks to fix any problem.
+    async fn do_upkeep(&self, attempt: &mut Attempt) -> Result<(), OperationError> {
+        let (event_incarnation, event_index, event_ordinal) = store::id_columns(attempt.cursor_event);
         let touch = statement(sql::TOUCH_CURSOR)
             .bind(store::to_bigint(attempt.incarnation))
-            .bind(at_incarnation)
-            .bind(at_index)
-            .bind(at_ordinal)
-            .bind(attempt.link);
-        if attempt.database.rows(touch).await?.is_empty() {
-            return Err(HistoryError::new("the cursor was changed", "the cursor is read again").into());
+            .bind(event_incarnation)
+            .bind(event_index)
+            .bind(event_ordinal)
+            .bind(attempt.cursor_link);
+        if attempt.database.fetch_rows(touch).await?.is_empty() {
+            return Err(HistoryError::new("the cursor was changed", "the cursor will be read again").into());
         }
-        let (quotas, index) = self.raft.read_with_index(|state, index| (QuotaRows::of(state), index));
-        if attempt.quotas.as_ref() != Some(&quotas) {
+        let (quotas, index) =
+            self.raft.read_passing_applied_index(|state, index| (QuotaRows::from_state(state), index));
+        if attempt.written_quotas.as_ref() != Some(&quotas) {
             with_timeout(Box::pin(quotas.write(&mut attempt.database, (attempt.incarnation, index)))).await?;
-            attempt.quotas = Some(quotas);
+            attempt.written_quotas = Some(quotas);
         }
-        match self.make_month(attempt, Month::of(id::now()).next()).await {
-            Ok(()) => self.status.next_month(None),
-            Err(Fault::HistoryError(problem)) => self.status.next_month(Some(problem)),
-            Err(Fault::Driver(sqlx::Error::Database(error))) => {
+        match self.ensure_partition(attempt, Month::of(id::now()).next()).await {
+            Ok(()) => self.status.set_next_partition_problem(None),
+            Err(OperationError::Explained(problem)) => self.status.set_next_partition_problem(Some(problem)),
+            Err(OperationError::Driver(sqlx::Error::Database(error))) => {
                 tracing::debug!(%error, "next month's partition cannot be created yet")
             }
             Err(fault) => return Err(fault),
@@ -350,47 +409,54 @@ impl Projector {
         Ok(())
     }
 
-    /// What this node's event log says about the cursor's position. [`cursor::begin`] decides from it where to
+    /// Collects what this node's event log says about the cursor's event. The projector uses these facts to decide where to
     /// resume.
-    fn facts(&self, attempt: &Attempt) -> Result<LogFacts, EventError> {
+    fn log_facts(&self, attempt: &Attempt) -> Result<LogFacts, EventError> {
         let oldest = self.raft.oldest_event()?.unwrap_or_default();
         let trimmed_upto = self.raft.events_trimmed_upto()?;
-        let applied_cursor = *self.raft.applied().borrow() >= attempt.at.index;
+        let applied_cursor = *self.raft.subscribe_to_applied_index().borrow() >= attempt.cursor_event.index;
         // The outer `Option` says whether the log knows the cursor's event; the inner one is that event's link.
-        let link = if trimmed_upto == Some(attempt.at) {
-            // The cursor's event was the last one trimmed, so take its link from the state. The state may be
-            // ahead of the log on disk and no longer know it; then trust the cursor.
-            Some(self.raft.read(|state| state.link_before(oldest)).or(attempt.link))
+        let link = if trimmed_upto == Some(attempt.cursor_event) {
+            // The cursor's event was the last one trimmed, so the log no longer has its link. The replicated state normally has
+            // it: for each segment (run of consecutive events) of the log, the state records the link before that segment. But
+            // a trim can remove the oldest segment's record while the log on disk still has its events. `link_before` then
+            // returns `None`. In that case, trust the link that is stored with the cursor.
+            Some(self.raft.read(|state| state.link_before(oldest)).or(attempt.cursor_link))
         } else {
-            fork::event_at(&self.raft, attempt.at)?.map(|event| event.link)
+            fork::event_at(&self.raft, attempt.cursor_event)?.map(|event| event.link)
         };
         Ok(LogFacts {
             incarnation: attempt.incarnation,
             oldest,
             trimmed_upto,
-            age_ms: attempt.age_ms,
-            has_cursor: link.is_some(),
-            other_link: link.is_some_and(|link| link != attempt.link),
-            applied_cursor,
-            dropped: self.raft.read(|state| state.history().and_then(|history| history.dropped)),
+            age_ms: attempt.incarnation_age_ms,
+            has_cursor_event: link.is_some(),
+            link_differs: link.is_some_and(|link| link != attempt.cursor_link),
+            has_applied_cursor_index: applied_cursor,
+            // An operator can discard events that have not been copied yet. This is the last such event.
+            discarded_upto: self
+                .raft
+                .read(|state| state.export_progress().and_then(|history| history.dropped)),
         })
     }
 }
 
 impl Attempt {
     /// Describes the transaction that writes `batch` and moves the cursor to its last event.
-    fn transaction(&self, cursor: CursorMove, batch: Batch) -> Write {
-        let (upto, link) = batch.events.last().map_or((self.at, self.link), |event| (event.id, event.link));
+    fn build_transaction(&self, cursor_move: CursorMove, batch: Batch) -> Write {
+        let (upto, link) =
+            batch.events.last().map_or((self.cursor_event, self.cursor_link), |event| (event.id, event.link));
         Write {
-            cluster: self.cluster.clone(),
+            cluster: self.cluster_id.clone(),
             incarnation: self.incarnation,
-            cursor,
+            cursor_move,
             upto,
-            link,
-            from_link: self.link,
+            upto_link: link,
+            from_link: self.cursor_link,
             seed: None,
             gap: None,
-            overlaps: batch.events.first().map(|event| event.id) <= self.newest,
+            // Whether some of these events might already be in Postgres.
+            overlaps: batch.events.first().map(|event| event.id) <= self.newest_stored_event,
             batch,
         }
     }

@@ -1,6 +1,10 @@
-//! Copies budgets and quotas to the Postgres tables `token_budgets` and `resource_quotas`. Spending changes
-//! without an event, so the caller compares these rows with the replicated state every few seconds. The limit on
-//! a project's number of runners is written elsewhere, together with the project.
+//! Copies budgets and quotas from the cluster's replicated state to the Postgres tables `token_budgets` and `resource_quotas`.
+//! A *budget* limits the language-model tokens spent in a period. A *quota* limits the resources in use at one time.
+//!
+//! No event announces that tokens were spent, so the caller checks every few seconds whether the rows have changed.
+//!
+//! This module does not write a project's limit on its number of *runners* (the programs that the cluster runs). That quota row
+//! is written whenever the project is written to the table `projects`.
 
 use stratavore_model::State;
 use stratavore_model::quota::{self, Resource};
@@ -8,12 +12,12 @@ use stratavore_model::spending::{self, GLOBAL, Unit};
 
 use crate::history::database::{Database, statement};
 use crate::history::sql;
-use crate::history::store::{to_bigint, to_millis};
+use crate::history::store::{to_bigint, to_bigint_millis};
 
-/// Used in place of a project name; no project can have this name.
+/// The project name in rows that apply to the whole cluster. No real project can have this name.
 const ALL_PROJECTS: &str = "*";
 
-/// Both tables as they should be.
+/// The rows that the two tables should contain.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct QuotaRows {
     budgets: Vec<BudgetRow>,
@@ -24,9 +28,9 @@ pub(crate) struct QuotaRows {
 struct BudgetRow {
     /// Whose spending the budget counts, such as `project:NAME`.
     scope: String,
-    /// How often the count starts again.
+    /// How often `used` is reset to zero, such as `daily`.
     period: &'static str,
-    /// The limit, in tokens of model text.
+    /// The limit, in tokens.
     amount: i64,
     /// The tokens spent in the current period.
     used: i64,
@@ -43,17 +47,17 @@ struct QuotaRow {
 }
 
 impl QuotaRows {
-    pub(crate) fn of(state: &State) -> Self {
+    pub(crate) fn from_state(state: &State) -> Self {
         let all_budgets = spending::budgets(state, None);
         let budgets = all_budgets.filter(|budget| budget.unit == Unit::Tokens).map(|budget| BudgetRow {
             scope: budget.scope.clone(),
             period: budget.period.as_str(),
             amount: to_bigint(budget.amount),
             used: to_bigint(budget.spent),
-            started_at_ms: to_millis(budget.window.since.0),
+            started_at_ms: to_bigint_millis(budget.window.since.0),
         });
         let projects = state.projects().map(|project| {
-            // A limit of 0 gets no row below, so this leaves out the limit on runners.
+            // Limits of 0 are filtered out below, so setting `runners` to 0 omits the row that is written elsewhere.
             let quotas = quota::Quotas { runners: 0, ..project.quotas() };
             (project.name.as_str(), quotas, format!("project:{}", project.name))
         });
@@ -61,27 +65,32 @@ impl QuotaRows {
         for (project, quotas, scope) in projects.chain([(ALL_PROJECTS, state.global_quotas(), GLOBAL.into())])
         {
             let limits = Resource::ALL
-                .map(|resource| (resource.name(), quotas.of(resource)))
+                .map(|resource| (resource.name(), quotas.limit_for(resource)))
                 .into_iter()
                 .filter(|(_, amount)| *amount > 0);
-            let tokens =
-                quota::tokens_per_day(state, &scope).map(|budget| (quota::TOKENS_PER_DAY, budget.amount));
-            let row = |(resource, amount)| QuotaRow {
+            // A daily token budget also gets a quota row, because users can set it as a quota.
+            let daily_tokens =
+                quota::daily_token_budget(state, &scope).map(|budget| (quota::TOKENS_PER_DAY, budget.amount));
+            let to_row = |(resource, amount)| QuotaRow {
                 project: project.into(),
                 resource,
                 amount: to_bigint(amount),
             };
-            rows.extend(limits.chain(tokens).map(row));
+            rows.extend(limits.chain(daily_tokens).map(to_row));
         }
         Self { budgets: budgets.collect(), quotas: rows }
     }
 
-    /// Replaces the rows. `seen` is the version of the state that they come from, as (incarnation, Raft index).
-    /// The cluster's incarnation is a counter that each restore raises.
-    pub(crate) async fn write(&self, database: &mut Database, seen: (u64, u64)) -> Result<(), sqlx::Error> {
+    /// Replaces the rows in Postgres. `state_version` identifies the replicated state that the rows come from. It is the pair
+    /// (incarnation, Raft index), where the incarnation is a counter that each restore from a backup raises.
+    pub(crate) async fn write(
+        &self,
+        database: &mut Database,
+        state_version: (u64, u64),
+    ) -> Result<(), sqlx::Error> {
         let (budgets, quotas) = (|| self.budgets.iter(), || self.quotas.iter());
-        let extra_settings = "";
-        let mut tx = database.begin(extra_settings).await?;
+        let extra_sql_settings = "";
+        let mut tx = database.begin(extra_sql_settings).await?;
         statement(sql::REPLACE_BUDGETS)
             .bind(budgets().map(|row| row.scope.clone()).collect::<Vec<_>>())
             .bind(budgets().map(|row| row.period.to_owned()).collect::<Vec<_>>())
@@ -94,8 +103,8 @@ impl QuotaRows {
             .bind(quotas().map(|row| row.project.clone()).collect::<Vec<_>>())
             .bind(quotas().map(|row| row.resource.to_owned()).collect::<Vec<_>>())
             .bind(quotas().map(|row| row.amount).collect::<Vec<_>>())
-            .bind(to_bigint(seen.0))
-            .bind(to_bigint(seen.1))
+            .bind(to_bigint(state_version.0))
+            .bind(to_bigint(state_version.1))
             .execute(&mut *tx)
             .await?;
         tx.commit().await

@@ -1,10 +1,13 @@
-//! The *relay*: the leader's task that publishes events to RabbitMQ (rule P28 in docs/protocol.md). It reads
-//! undelivered messages from the *outbox*, sends those with the same key in order, and *marks* each as
-//! delivered once the broker has confirmed it. A crash or a second relay may repeat messages, but never loses
-//! one.
+//! The *relay*: the leader's task that publishes events to the *broker*, RabbitMQ (rule P28 in docs/protocol.md). It reads
+//! undelivered messages from the *outbox* and sends them. Once the broker has confirmed a message, the relay *marks* it as
+//! delivered in the outbox. A crash or a second relay can cause a message to be sent twice, but never to be lost.
 //!
-//! With Postgres, the outbox is a table that another task, the *projector*, fills. Without Postgres, it is the part of the cluster's
-//! event log that follows a replicated *cursor*.
+//! Each message has a *key*, such as the host or project of its event. Messages with the same key are sent in order. If the
+//! broker refuses a message, its key pauses and then retries. After repeated refusals the relay gives up on the message, which is
+//! called *parking* it.
+//!
+//! With Postgres, the outbox is a table, which is filled by another task, the *projector*. Without Postgres, the outbox is the
+//! part of the cluster's event log after the *cursor*, a delivery position that is kept in the replicated state.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ use crate::config::messaging::Rabbitmq;
 use crate::history::broker::{self, Broker, PublishOutcome, Settled};
 use crate::history::crash_point::{self, CrashPoint};
 use crate::history::error::HistoryError;
-use crate::history::key_queues::{Failed, KeyQueues};
+use crate::history::key_queues::{FailedAttempt, KeyQueues};
 use crate::history::outbox::Outbox;
 use crate::history::outbox_table::FinishedMessage;
 use crate::history::progress::{Backoff, ExportStatus};
@@ -30,7 +33,10 @@ const MARK_BATCH: usize = 500;
 /// The longest time that a confirmed message waits to be marked.
 const MARK_LINGER: Duration = Duration::from_millis(20);
 
-/// The outbox is polled this often even without a wake-up.
+/// How long to wait for the connection to the broker to close after an error.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// The outbox is polled this often, even if nothing signals new messages.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often the undelivered messages are counted for the metrics.
@@ -41,34 +47,36 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The task that runs for one term of this node as leader.
 pub(crate) struct Relay {
+    /// The part of the node that exports events. The relay and the projector belong to it.
     history: History,
     raft: Handle,
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
-    /// The progress and errors of the relay and the projector, which other tasks read. Its `now` returns a copy of them.
+    /// The progress and errors of the relay and the projector, which other tasks read.
     status: ExportStatus,
 }
 
-/// The state of one connection to the outbox and the broker. After an error the relay starts a new attempt.
+/// The relay's state from when it connects to the outbox and the broker until an error occurs. It then starts a new attempt.
 struct Attempt {
     outbox: Outbox,
     broker: Broker,
     /// The messages that were read and are not confirmed yet, in one queue for each key.
     key_queues: KeyQueues,
-    /// The newest row read so far.
+    /// The id of the newest outbox row that has been read.
     read_upto: Option<EventId>,
-    /// Whether the outbox may have rows after `read_upto`.
-    more: bool,
+    /// Whether the outbox might have rows after `read_upto`.
+    might_have_more: bool,
     /// Whether an operator has reset rows to undelivered. Reading then starts over once the queues are empty.
     must_rewind: bool,
-    /// Whether a message was delivered and marked, or none was waiting. Only that, and not a mere connection,
-    /// resets the back-off.
+    /// Whether this attempt has marked a message as finished, or has found that no message was waiting. The back-off between
+    /// attempts is reset only if this is true; a successful connection is not enough.
     is_working: bool,
-    /// The messages that will not be sent again, and still have to be marked.
-    confirmed: Vec<FinishedMessage>,
-    /// Refusals that will be retried, and still have to be recorded in the outbox.
-    failed: Vec<Failed>,
-    /// When the oldest entry of `confirmed` and `failed` was added.
+    /// The confirmed and parked messages that still have to be marked. They will not be sent again. Each entry is the message's
+    /// id and, if the message did not reach its RabbitMQ queues, the reason.
+    finished: Vec<FinishedMessage>,
+    /// The refusals that still have to be recorded in the outbox. The refused messages will be retried.
+    refusals: Vec<FailedAttempt>,
+    /// When the oldest entry of `finished` and `refusals` was added.
     unmarked_since: Option<Instant>,
     /// When the attempt began. `key_queues` measures time from here.
     began: Instant,
@@ -84,7 +92,7 @@ impl Relay {
             raft,
             postgresql: history.settings.postgresql.clone(),
             rabbitmq: history.settings.rabbitmq.clone(),
-            status: history.shared.clone(),
+            status: history.export_status.clone(),
         }
     }
 
@@ -92,45 +100,53 @@ impl Relay {
     pub(crate) async fn run(self) {
         let mut backoff = Backoff::default();
         loop {
-            match Box::pin(self.attempt(&mut backoff)).await {
+            match Box::pin(self.run_attempt(&mut backoff)).await {
                 Ok(never) => match never {},
-                Err(problem) => self.status.set_relay_error(problem),
+                Err(problem) => self.status.set_relay_problem(problem),
             }
             backoff.wait().await;
         }
     }
 
-    async fn attempt(&self, backoff: &mut Backoff) -> Result<std::convert::Infallible, HistoryError> {
-        let (mut outbox, mut new_messages) = self.open().await?;
-        // Measure the backlog before connecting, so that the metrics show it while the broker is down.
-        self.status.outbox(outbox.depth(&KeyQueues::default()).await?);
+    async fn run_attempt(&self, backoff: &mut Backoff) -> Result<std::convert::Infallible, HistoryError> {
+        let (mut outbox, mut new_messages) = self.open_outbox().await?;
+        // Count the undelivered messages before connecting, so that the metrics show them even while the broker is down.
+        self.status.set_outbox_depth(outbox.count_undelivered(&KeyQueues::default()).await?);
         let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
-        let cluster = cluster.ok_or_else(|| HistoryError::new("there is no cluster here yet", "run init"))?;
-        let broker = Broker::connect(&self.rabbitmq, cluster.to_string(), envelope::source(cluster)).await?;
+        let cluster = cluster
+            .ok_or_else(|| HistoryError::new("this node has no cluster yet", "run `stratavored init`"))?;
+        let broker =
+            Broker::connect(&self.rabbitmq, cluster.to_string(), envelope::cloud_events_source(cluster))
+                .await?;
 
         let mut attempt = Attempt::new(outbox, broker);
-        let end = self.follow(&mut attempt, &mut new_messages).await;
+        let result = self.publish_until_error(&mut attempt, &mut new_messages).await;
         if attempt.is_working {
             backoff.reset();
         }
         // Mark what the broker has confirmed, although the attempt has failed.
-        self.mark(&mut attempt).await.ok();
+        self.mark_in_outbox(&mut attempt).await.ok();
         self.report_progress(&attempt);
         let Attempt { broker, .. } = attempt;
-        tokio::time::timeout(MARK_LINGER, broker.close()).await.ok();
-        end
+        tokio::time::timeout(CLOSE_TIMEOUT, broker.close()).await.ok();
+        result
     }
 
-    /// The outbox, and the watch that signals more messages in it.
-    async fn open(&self) -> Result<(Outbox, watch::Receiver<u64>), HistoryError> {
+    /// Returns the outbox, and a receiver that is notified when the outbox might have new messages.
+    async fn open_outbox(&self) -> Result<(Outbox, watch::Receiver<u64>), HistoryError> {
         if !self.postgresql.is_configured() {
-            let known = self.status.now().relayed.map(|reached| reached.cursor);
-            let cursor = known.unwrap_or_else(|| self.history.relay_cursor(&self.raft));
-            return Ok((Outbox::Log { raft: self.raft.clone(), cursor }, self.raft.applied()));
+            // An earlier attempt might have got further than the cursor in the replicated state (see `report_progress`).
+            let cursor_in_memory = self.status.progress().relayed.map(|progress| progress.cursor);
+            let cursor = cursor_in_memory.unwrap_or_else(|| self.history.relay_cursor(&self.raft));
+            return Ok((
+                Outbox::Log { raft: self.raft.clone(), cursor },
+                self.raft.subscribe_to_applied_index(),
+            ));
         }
-        let mut commits = self.status.commits();
+        // This receiver is notified whenever the projector commits a Postgres transaction.
+        let mut commits = self.status.subscribe_to_commits();
         // The projector creates the tables; until it first reports progress there is nothing to relay.
-        while self.status.projected().is_none() {
+        while self.status.last_projected_event().is_none() {
             if commits.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -139,40 +155,45 @@ impl Relay {
     }
 
     /// Reads, publishes and marks messages until an error occurs.
-    async fn follow(
+    async fn publish_until_error(
         &self,
         attempt: &mut Attempt,
         new_messages: &mut watch::Receiver<u64>,
     ) -> Result<std::convert::Infallible, HistoryError> {
         loop {
-            // If another copy of the cluster has taken over the database, the outbox is that copy's, and it
-            // may use a different broker. The projector's error is recognized by its advice, `next`.
-            if let Some(taken_over) =
-                self.status.now().projector.filter(|problem| problem.next == cursor::TAKE_OVER)
+            // Stop if another copy of the cluster, such as a restored backup, has taken over the database. The outbox then
+            // belongs to that copy, which might use a different broker. The projector reports a takeover as an error, which is
+            // recognized here by its advice to the operator (the field `next`).
+            if let Some(taken_over) = self
+                .status
+                .progress()
+                .projector_problem
+                .filter(|problem| problem.next == cursor::TAKE_OVER_ADVICE)
             {
                 return Err(taken_over);
             }
-            self.upkeep(attempt).await?;
-            self.read(attempt).await?;
-            while let Some(message) = attempt.key_queues.next() {
+            self.do_periodic_work(attempt).await?;
+            self.fill_queues(attempt).await?;
+            while let Some(message) = attempt.key_queues.take_next() {
                 attempt.broker.publish(message);
             }
-            attempt.is_working |= attempt.key_queues.is_empty() && attempt.confirmed.is_empty();
+            attempt.is_working |= attempt.key_queues.is_empty() && attempt.finished.is_empty();
             match attempt.broker.blocked_reason() {
-                Some(problem) => self.status.set_relay_error(problem),
-                None if attempt.is_working => self.status.clear_relay_error(),
+                Some(problem) => self.status.set_relay_problem(problem),
+                None if attempt.is_working => self.status.clear_relay_problem(),
                 None => {}
             }
-            self.status.parked(attempt.key_queues.parked(attempt.began.elapsed()));
+            self.status.set_parked_count(attempt.key_queues.parked_count(attempt.began.elapsed()));
             let due = attempt.next_due();
             let busy = !attempt.broker.is_idle();
+            // A message is *settled* once the broker has confirmed or refused it.
             tokio::select! {
-                settled = attempt.broker.settled(), if busy => {
-                    let settled = settled.map_err(|error| broker::explain(&error, &self.rabbitmq))?;
-                    self.settle(attempt, settled);
+                settled = attempt.broker.next_confirms(), if busy => {
+                    let settled = settled.map_err(|error| broker::to_history_error(&error, &self.rabbitmq))?;
+                    self.record_answers(attempt, settled);
                 }
                 changed = new_messages.changed() => match changed {
-                    Ok(()) => attempt.more = true,
+                    Ok(()) => attempt.might_have_more = true,
                     Err(_) => std::future::pending().await,
                 },
                 () = tokio::time::sleep_until(due) => {}
@@ -180,99 +201,106 @@ impl Relay {
         }
     }
 
-    /// Marks, counts and prunes messages, and wakes the keys that have waited long enough.
-    async fn upkeep(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
+    /// Marks, counts and deletes messages when each is due, and resumes the keys whose pause after a refusal is over.
+    async fn do_periodic_work(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
         let now = Instant::now();
         if attempt.marks_are_due(now) {
-            self.mark(attempt).await?;
+            self.mark_in_outbox(attempt).await?;
         }
         if now >= attempt.last_poll + POLL_INTERVAL {
             attempt.last_poll = now;
-            attempt.more = true;
+            attempt.might_have_more = true;
         }
         if now >= attempt.last_count + COUNT_INTERVAL {
             attempt.last_count = now;
-            self.mark(attempt).await?;
+            self.mark_in_outbox(attempt).await?;
+            // A *skipped* row is one that was already read but is undelivered again, because an operator has reset it.
             attempt.must_rewind |=
                 attempt.outbox.has_skipped_rows(attempt.read_upto, &attempt.key_queues).await?;
-            self.status.outbox(attempt.outbox.depth(&attempt.key_queues).await?);
+            self.status.set_outbox_depth(attempt.outbox.count_undelivered(&attempt.key_queues).await?);
             self.report_progress(attempt);
         }
         if now >= attempt.last_prune + PRUNE_INTERVAL {
-            let more = attempt.outbox.prune().await?;
+            let more_to_prune = attempt.outbox.prune().await?;
             // If more is left, backdate the time so that the next pruning is due after one poll interval.
-            attempt.last_prune = if more { now + POLL_INTERVAL - PRUNE_INTERVAL } else { now };
+            attempt.last_prune = if more_to_prune { now + POLL_INTERVAL - PRUNE_INTERVAL } else { now };
         }
-        attempt.key_queues.wake(now - attempt.began);
+        attempt.key_queues.wake_due_keys(now - attempt.began);
         Ok(())
     }
 
-    /// Fills the per-key queues from the outbox. Marks go first, so that just-confirmed messages are not read again.
-    async fn read(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
-        while let Some((key, last_delivered)) = attempt.key_queues.wants_refill() {
-            self.mark(attempt).await?;
+    /// Fills the per-key queues from the outbox. Before each read it marks the finished messages, so that they are not read
+    /// again.
+    async fn fill_queues(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
+        // While a key pauses, its later messages are left in the outbox. Read those first, for the keys that have resumed.
+        while let Some((key, last_delivered)) = attempt.key_queues.take_refill_key() {
+            self.mark_in_outbox(attempt).await?;
             let Some(upto) = attempt.read_upto else { break };
-            let rows = attempt.outbox.of_key(&key, last_delivered, upto).await?;
+            let rows = attempt.outbox.read_for_key(&key, last_delivered, upto).await?;
             attempt.key_queues.refill(&key, rows);
         }
         if attempt.must_rewind && attempt.key_queues.is_empty() {
-            (attempt.read_upto, attempt.more, attempt.must_rewind) = (None, true, false);
+            (attempt.read_upto, attempt.might_have_more, attempt.must_rewind) = (None, true, false);
         }
-        while attempt.more && !attempt.must_rewind && attempt.key_queues.has_capacity() {
-            self.mark(attempt).await?;
-            let page = attempt.outbox.page(attempt.read_upto).await?;
-            attempt.more = page.more;
-            let Some(upto) = page.upto else { break };
+        while attempt.might_have_more && !attempt.must_rewind && attempt.key_queues.has_capacity() {
+            self.mark_in_outbox(attempt).await?;
+            let page = attempt.outbox.read_page(attempt.read_upto).await?;
+            attempt.might_have_more = page.is_full;
+            let Some(upto) = page.last_read else { break };
             attempt.read_upto = Some(upto);
             attempt.key_queues.add_page(page.messages);
         }
         Ok(())
     }
 
-    /// Records the broker's answers. A refused message is either retried or *parked*: given up, so that its key can go on.
-    fn settle(&self, attempt: &mut Attempt, settled: Vec<Settled>) {
+    /// Records the broker's answers. A refused message is either retried, or parked so that the later messages of its key can be
+    /// sent. An *unrouted* message is one that the broker confirmed although no RabbitMQ queue matched it.
+    fn record_answers(&self, attempt: &mut Attempt, settled: Vec<Settled>) {
         let now = Instant::now();
         for Settled { message, outcome } in settled {
             attempt.unmarked_since.get_or_insert(now);
             if outcome == PublishOutcome::Refused {
-                self.status.counted().refused();
-                match attempt.key_queues.failed(&message.order_key, now - attempt.began) {
-                    Some(failed) => attempt.failed.push(failed),
-                    None => attempt.confirmed.push((message.id, Some("refused"))),
+                self.status.counters().count_refused();
+                match attempt.key_queues.record_refusal(&message.order_key, now - attempt.began) {
+                    Some(refusal) => attempt.refusals.push(refusal),
+                    None => attempt.finished.push((message.id, Some("refused"))),
                 }
                 continue;
             }
-            // A crash test may kill the process here.
-            crash_point::reached(CrashPoint::Confirmed);
-            attempt.key_queues.confirmed(&message.order_key);
-            attempt.confirmed.push((message.id, (outcome == PublishOutcome::Unrouted).then_some("unrouted")));
+            // A crash test can kill the process here.
+            crash_point::crash_if_requested(CrashPoint::Confirmed);
+            attempt.key_queues.confirm(&message.order_key);
+            attempt.finished.push((message.id, (outcome == PublishOutcome::Unrouted).then_some("unrouted")));
             if outcome == PublishOutcome::Unrouted {
-                self.status.unrouted(message.routing_key);
+                self.status.record_unrouted(message.routing_key);
             } else {
-                self.status.counted().delivered(&message);
+                self.status.counters().count_confirmed(&message);
             }
         }
     }
 
-    async fn mark(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
+    async fn mark_in_outbox(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
         attempt.unmarked_since = None;
-        let confirmed = std::mem::take(&mut attempt.confirmed);
-        let failed = std::mem::take(&mut attempt.failed);
-        attempt.outbox.mark(&confirmed, &failed).await?;
-        attempt.is_working |= !confirmed.is_empty();
-        if !confirmed.is_empty() && self.postgresql.is_configured() {
-            crash_point::reached(CrashPoint::Marked);
+        let finished = std::mem::take(&mut attempt.finished);
+        let refusals = std::mem::take(&mut attempt.refusals);
+        attempt.outbox.record_outcomes(&finished, &refusals).await?;
+        attempt.is_working |= !finished.is_empty();
+        if !finished.is_empty() && self.postgresql.is_configured() {
+            crash_point::crash_if_requested(CrashPoint::Marked);
         }
         Ok(())
     }
 
-    /// Reports the progress that becomes the replicated cursor when there is no Postgres. It reports nothing
-    /// until reading has passed the old cursor, so that no lagging key is forgotten.
+    /// Without Postgres, stores the delivery progress in `status`. Another task later commits it as the new cursor.
+    ///
+    /// A cursor says that all events up to `upto` are delivered, except for a list of keys that still have undelivered messages.
+    /// Reading starts at the oldest of those messages. Nothing is stored until reading has reached the old cursor's `upto`,
+    /// because until then the progress could omit one of those keys.
     fn report_progress(&self, attempt: &Attempt) {
         if let (Outbox::Log { cursor, .. }, Some(upto)) = (&attempt.outbox, attempt.read_upto)
             && upto >= cursor.upto
         {
-            self.status.relayed(attempt.key_queues.reached(upto));
+            self.status.set_relayed(attempt.key_queues.progress(upto));
         }
     }
 }
@@ -281,15 +309,15 @@ impl Attempt {
     fn new(outbox: Outbox, broker: Broker) -> Self {
         let now = Instant::now();
         Self {
-            key_queues: outbox.key_queues(),
+            key_queues: outbox.initial_key_queues(),
             outbox,
             broker,
             read_upto: None,
-            more: true,
+            might_have_more: true,
             must_rewind: false,
             is_working: false,
-            confirmed: Vec::new(),
-            failed: Vec::new(),
+            finished: Vec::new(),
+            refusals: Vec::new(),
             unmarked_since: None,
             began: now,
             last_poll: now,
@@ -300,13 +328,13 @@ impl Attempt {
 
     fn marks_are_due(&self, now: Instant) -> bool {
         let Some(since) = self.unmarked_since else { return false };
-        self.broker.is_idle() || self.confirmed.len() >= MARK_BATCH || now >= since + MARK_LINGER
+        self.broker.is_idle() || self.finished.len() >= MARK_BATCH || now >= since + MARK_LINGER
     }
 
     /// The next time that work is due even if nothing happens.
     fn next_due(&self) -> Instant {
-        let marks = self.unmarked_since.map(|since| since + MARK_LINGER);
-        let wake = self.key_queues.next_wake().map(|after| self.began + after);
-        [marks, wake].into_iter().flatten().fold(self.last_poll + POLL_INTERVAL, Instant::min)
+        let next_marking = self.unmarked_since.map(|since| since + MARK_LINGER);
+        let next_retry = self.key_queues.next_wake().map(|since_began| self.began + since_began);
+        [next_marking, next_retry].into_iter().flatten().fold(self.last_poll + POLL_INTERVAL, Instant::min)
     }
 }

@@ -1,6 +1,8 @@
-//! Computes the Postgres rows for a batch of events, without I/O. The events only say which projects and
-//! runners changed. The rows' values are copied from the replicated state, so that the state machine's rules
-//! are not implemented a second time.
+//! Computes the rows that a batch of events changes in the cluster's history database, Postgres. This module does no I/O.
+//!
+//! The events are used mainly to find out which projects, runners and sessions changed. (A *runner* is a command that the cluster
+//! runs, and a *session* is a coding agent's conversation.) The rows' values are copied from the replicated state, so that the
+//! state machine's rules are not implemented a second time.
 
 use std::collections::BTreeMap;
 
@@ -16,20 +18,22 @@ use crate::history::sessions::SessionRows;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) events: Vec<RecordedEvent>,
-    /// The HMAC of each event, in the same order. `None` for an event that has no hash in the audit chain.
+    /// The HMAC of each event, in the same order. Only events in the *audit chain* have an HMAC. In that chain, each event
+    /// contains a hash of the previous event.
     pub(crate) hmacs: Vec<Option<Vec<u8>>>,
     pub(crate) projects: Vec<ProjectRow>,
     pub(crate) runners: Vec<RunnerRow>,
     pub(crate) sessions: SessionRows,
-    /// The events' messages for RabbitMQ. Empty if no broker is configured.
+    /// The messages that will publish these events to the message broker RabbitMQ. Empty if no broker is configured.
     pub(crate) messages: Vec<Message>,
-    /// The incarnation of the state that the rows come from. That is a counter that each restore raises.
+    /// The incarnation of the replicated state from which the rows were copied. The incarnation is a counter that increases each
+    /// time the cluster is restored from a backup.
     pub(crate) seen_incarnation: u64,
     /// The Raft index of that state.
     pub(crate) seen_index: u64,
 }
 
-/// A row of the table `projects`. Its `max_runners` goes into the table `resource_quotas`.
+/// A project's row in the table `projects`. The field `max_runners` is stored in a separate table, `resource_quotas`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ProjectRow {
     pub(crate) name: String,
@@ -40,14 +44,15 @@ pub(crate) struct ProjectRow {
     pub(crate) created_at_ms: u64,
 }
 
-/// A row of the table `runners`. A field is `None` if its value is not known yet, or no longer known.
+/// A row of the table `runners`. A field is `None` if its value is not known yet, or if the value was lost when the runner was
+/// deleted from the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct RunnerRow {
     pub(crate) id: String,
     pub(crate) project: String,
     pub(crate) name: Option<String>,
     pub(crate) state: String,
-    /// Identifies the runner's latest start.
+    /// Identifies the runner's latest run. Each restart begins a new epoch.
     pub(crate) epoch: Option<String>,
     pub(crate) host_id: Option<String>,
     /// The host's name.
@@ -57,6 +62,7 @@ pub(crate) struct RunnerRow {
     pub(crate) on_disconnect: Option<String>,
     /// The restart policy.
     pub(crate) restart: Option<String>,
+    /// Why the runner is in its current state, or empty if no explanation is needed.
     pub(crate) reason: String,
     pub(crate) exit_code: Option<i32>,
     pub(crate) exit_signal: Option<i32>,
@@ -69,9 +75,9 @@ pub(crate) struct RunnerRow {
 }
 
 impl Batch {
-    /// The rows that `events` touched, with their values in `state`. `seen_index` is the Raft index of `state`, which must include all
-    /// the events.
-    pub(crate) fn of(state: &State, seen_index: u64, events: &[RecordedEvent]) -> Self {
+    /// Builds the rows that `events` affect, with the values that they have in `state`. All the events must already have been
+    /// applied to `state`. `seen_index` is the Raft index of `state`.
+    pub(crate) fn for_events(state: &State, seen_index: u64, events: &[RecordedEvent]) -> Self {
         let mut projects: BTreeMap<ProjectName, ProjectRow> = BTreeMap::new();
         let mut runners: BTreeMap<RunnerId, RunnerRow> = BTreeMap::new();
         for event in events {
@@ -90,33 +96,35 @@ impl Batch {
         Self {
             projects: projects.into_values().collect(),
             runners: runners.into_values().collect(),
-            sessions: SessionRows::of(state, events),
+            sessions: SessionRows::for_events(state, events),
             seen_incarnation: state.incarnation(),
             seen_index,
             ..Self::default()
         }
     }
 
-    /// Adds the events, their HMACs, and a message for each event after `messages_after`. With `None` there are no messages.
-    /// This is separate from [`Self::of`] so that it can run without the state's lock.
+    /// Adds the events, their HMACs, and a RabbitMQ message for each event whose id is greater than `messages_after`. If
+    /// `messages_after` is `None`, no messages are added.
+    ///
+    /// This is separate from [`Self::for_events`] so that it can run without holding the lock on the replicated state.
     pub(crate) fn with_events(
         self,
         events: Vec<RecordedEvent>,
         row_hmac: &RowHmac,
         messages_after: Option<EventId>,
     ) -> Self {
-        let wanted = events.iter().filter(|event| messages_after.is_some_and(|after| event.id > after));
-        let messages = wanted.map(Message::of).collect();
-        let hmacs = events.iter().map(|event| row_hmac.event(event)).collect();
+        let to_publish = events.iter().filter(|event| messages_after.is_some_and(|after| event.id > after));
+        let messages = to_publish.map(Message::from_event).collect();
+        let hmacs = events.iter().map(|event| row_hmac.compute_for_event(event)).collect();
         Self { events, hmacs, messages, ..self }
     }
 
-    /// Every row of the state, for a new or rebuilt history.
-    pub(crate) fn seed(state: &State, seen_index: u64) -> Self {
+    /// Builds the rows for all projects, runners and sessions in `state`, to fill a new or rebuilt history database.
+    pub(crate) fn for_whole_state(state: &State, seen_index: u64) -> Self {
         Self {
             projects: state.projects().map(project_row).collect(),
             runners: state.runners().map(|runner| runner_row(state, runner)).collect(),
-            sessions: SessionRows::with(state, state.sessions()),
+            sessions: SessionRows::for_sessions(state, state.sessions()),
             seen_incarnation: state.incarnation(),
             seen_index,
             ..Self::default()
@@ -128,7 +136,7 @@ fn project_row(project: &ProjectRecord) -> ProjectRow {
     ProjectRow {
         name: project.name.to_string(),
         path: project.path.clone(),
-        command: json(&project.command),
+        command: to_json_list(&project.command),
         max_runners: project.max_runners,
         created_at_ms: project.created_at.0,
     }
@@ -146,7 +154,7 @@ fn runner_row(state: &State, runner: &RunnerRecord) -> RunnerRow {
         epoch: runner.epoch.map(|epoch| epoch.to_string()),
         host_id: runner.host.map(|id| id.to_string()),
         host,
-        command: Some(json(&runner.spec.command)),
+        command: Some(to_json_list(&runner.spec.command)),
         on_disconnect: Some(format!("{:?}", runner.spec.on_disconnect).to_lowercase()),
         restart: Some(runner.spec.restart.as_str().to_owned()),
         reason: runner.reason.clone(),
@@ -173,8 +181,9 @@ fn update_from_event(row: &mut RunnerRow, id: RunnerId, event: &RecordedEvent) {
     row.ended_at_ms = Some(event.at.0);
 }
 
-fn json(words: &[String]) -> String {
-    // A list of strings always has a JSON form. Postgres' jsonb refuses the NUL character, but a command cannot contain one.
+fn to_json_list(words: &[String]) -> String {
+    // Serializing a list of strings cannot fail. Postgres would refuse a NUL character in the JSON, but commands never contain
+    // NUL.
     serde_json::to_string(words).unwrap_or_default()
 }
 
@@ -204,14 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn touched_rows_are_those_of_the_state_once_each() {
+    fn an_affected_row_is_copied_from_the_state_once() {
         let state = State::from_rows([project("web", 7), project("api", 5)]);
-        let mut touched = event(9, EventKind::QuotaSet);
-        touched.project = Some("web".parse().unwrap());
-        let touched = [touched.clone(), touched];
-        let batch = Batch::of(&state, 12, &touched).with_events(
-            touched.to_vec(),
-            &RowHmac::of(&state),
+        let mut quota_set = event(9, EventKind::QuotaSet);
+        quota_set.project = Some("web".parse().unwrap());
+        let events = [quota_set.clone(), quota_set];
+        let batch = Batch::for_events(&state, 12, &events).with_events(
+            events.to_vec(),
+            &RowHmac::from_state(&state),
             Some(EventId::default()),
         );
         assert_eq!(batch.projects.len(), 1);
@@ -220,7 +229,7 @@ mod tests {
             (7, r#"["a","b c"]"#)
         );
         assert_eq!((batch.events.len(), batch.messages.len(), batch.seen_index), (2, 2, 12));
-        assert_eq!(Batch::seed(&state, 12).projects.len(), 2);
+        assert_eq!(Batch::for_whole_state(&state, 12).projects.len(), 2);
     }
 
     #[test]
@@ -232,7 +241,8 @@ mod tests {
             RecordedEvent { runner: Some(id), project, ..event(index, kind) }
         };
         let events = vec![event_at(1, EventKind::RunnerStarted), event_at(2, EventKind::RunnerFailed)];
-        let batch = Batch::of(&state, 9, &events).with_events(events, &RowHmac::of(&state), None);
+        let batch =
+            Batch::for_events(&state, 9, &events).with_events(events, &RowHmac::from_state(&state), None);
         assert_eq!(batch.runners.len(), 1);
         let row = &batch.runners[0];
         assert_eq!((row.state.as_str(), row.ended_at_ms, row.name.clone()), ("failed", Some(2), None));

@@ -1,10 +1,11 @@
-//! Events for tests.
+//! Builds sample events for tests.
 
 use stratavore_model::{Actor, EventId, EventKind, Millis, RecordedEvent};
 
-/// The only event of log entry `index`.
+/// Builds an event as if it were the first one that the Raft log entry at `index` had produced.
 pub(crate) fn event(index: u64, kind: EventKind) -> RecordedEvent {
     RecordedEvent {
+        // `incarnation` is a number that each recovery of the cluster raises. `ordinal` numbers the events of one entry.
         id: EventId { incarnation: 1, index, ordinal: 0 },
         at: Millis(index),
         actor: Actor::System,

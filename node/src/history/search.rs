@@ -1,9 +1,15 @@
-//! Answers a query about past events with one page. It reads from Postgres as far as events have been copied
-//! there, and the rest from the cluster's own event log.
+//! Answers a query about past events with one page of results. The cluster keeps events in its own event log,
+//! and can also export them to Postgres. A search reads the exported events from Postgres, and the rest from the
+//! event log.
 //!
-//! After a restore, Postgres may hold *abandoned* events that the restore has undone. Those whose ids were
-//! reused are in the table `displaced_events`. A *gap* row stands for lost events. An *incarnation*
-//! is the period between two restores, and is the first part of an event's id.
+//! An event's id is the triple (incarnation, Raft index, ordinal). The *incarnation* is a number that rises
+//! each time the cluster is restored from a backup. After a restore, Postgres might hold *abandoned* events,
+//! which the restore has undone. If a new event reuses the id of an abandoned one, the abandoned event is
+//! *displaced*: moved to the table `displaced_events`. A *gap* row stands for events that were lost before they
+//! reached Postgres.
+//!
+//! The original cluster and a restored copy can have written to the same database. Below, *another copy* is
+//! whichever of them this node does not belong to.
 
 use std::time::{Duration, Instant};
 
@@ -14,17 +20,18 @@ use stratavore_proto::v1;
 use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
 
 use crate::convert::id;
-use crate::history::database::{Database, Fault, statement};
+use crate::history::database::{Database, OperationError, statement};
 use crate::history::error::HistoryError;
-use crate::history::query::{Found, Page, Query, matching_types};
-use crate::history::reader::unreadable;
+use crate::history::query::{FoundEvent, Page, Query, matching_types};
+use crate::history::reader::unreadable_log_error;
 use crate::history::{History, cursor, fork, schema, sql, store, verify};
 
-/// The time limit for scanning the log for one page, well within a caller's timeout. The page then says where
-/// to continue.
-const SCAN_FOR: Duration = Duration::from_secs(3);
+/// The time limit for scanning the event log for one page, well within a caller's timeout. When it is reached,
+/// the page is returned early and says where to continue.
+const SCAN_TIME_LIMIT: Duration = Duration::from_secs(3);
 
-/// Rows read beyond the limit: a gap and displaced events share their id with another row.
+/// How many rows are read beyond the query's limit. A page is cut only between two ids, and several rows can
+/// have the same id: an event, a gap row before it, and displaced events.
 const SPARE_ROWS: usize = 32;
 
 impl History {
@@ -32,7 +39,7 @@ impl History {
     /// query arrived.
     ///
     /// # Errors
-    /// What is wrong with the settings, the server or the log.
+    /// When the Postgres settings are wrong, the Postgres server fails, or the event log cannot be read.
     pub(crate) async fn search(
         &self,
         raft: &Handle,
@@ -40,31 +47,36 @@ impl History {
         is_current: bool,
     ) -> Result<Page, HistoryError> {
         let (mut sources, mut log_query) = (Vec::new(), query.clone());
-        // `is_projected` means that events are copied to Postgres.
-        if self.is_projected() {
+        if self.has_postgres() {
             let settings = &self.settings.postgresql;
             let mut database = Database::connect(settings).await?;
-            let read = Box::pin(in_postgres(&mut database, raft, query, is_current)).await;
-            let (pages, last_shared) = read.map_err(|fault| fault.explain(settings))?;
+            let result = Box::pin(search_postgres(&mut database, raft, query, is_current)).await;
+            let (pages, last_shared) = result.map_err(|fault| fault.explain(settings))?;
             database.close().await;
             (sources, log_query.after) = (pages, query.after.max(last_shared));
         }
         let raft = raft.clone();
-        let scanned = tokio::task::spawn_blocking(move || in_log(&raft, &log_query)).await;
-        sources.push(scanned.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?);
+        let scanned = tokio::task::spawn_blocking(move || search_log(&raft, &log_query)).await;
+        sources.push(
+            scanned
+                .map_err(|error| unreadable_log_error(&error))?
+                .map_err(|error| unreadable_log_error(&error))?,
+        );
         Ok(query.merge(sources))
     }
 
-    /// Ids of runners that Postgres knows by this name or prefix; two when it is ambiguous.
+    /// Looks up a runner (a command that the cluster runs) in Postgres by its name or by a prefix of its id.
+    /// Returns no id if nothing matches, one id for a clear match, and two ids if `text` is ambiguous.
     pub(crate) async fn find_runner(&self, text: &str) -> Result<Vec<String>, HistoryError> {
-        if !self.is_projected() {
+        if !self.has_postgres() {
             return Ok(Vec::new());
         }
         let settings = &self.settings.postgresql;
-        let finding = async {
+        let lookup = async {
             let mut database = Database::connect(settings).await?;
             let mut ids = Vec::new();
-            for row in database.rows(statement(sql::FIND_RUNNER).bind(store::text(text))).await? {
+            for row in database.fetch_rows(statement(sql::FIND_RUNNER).bind(store::replace_nul(text))).await?
+            {
                 ids.push(row.try_get(0)?);
                 let is_exact_match: bool = row.try_get(1)?;
                 if is_exact_match {
@@ -72,135 +84,152 @@ impl History {
                 }
             }
             database.close().await;
-            Ok::<_, Fault>(ids)
+            Ok::<_, OperationError>(ids)
         };
-        finding.await.map_err(|fault| fault.explain(settings))
+        lookup.await.map_err(|fault| fault.explain(settings))
     }
 }
 
-/// Returns a page from each table of events, and the id of the last event that Postgres shares with this
-/// cluster's log.
-async fn in_postgres(
+/// Returns a page from each table of events, and the id of the last event that is both in Postgres and in this
+/// node's event log. `is_current` is explained at [`History::search`].
+async fn search_postgres(
     database: &mut Database,
     raft: &Handle,
     query: &Query,
     is_current: bool,
-) -> Result<(Vec<Page>, Option<EventId>), Fault> {
+) -> Result<(Vec<Page>, Option<EventId>), OperationError> {
+    // This table records how far events have been exported, and by which cluster. Without it, none were exported.
     if !schema::has_table(database, "projection_cursor").await? {
         return Ok((Vec::new(), None));
     }
     let cluster =
         raft.read(|state| state.cluster().map(|cluster| cluster.id.to_string())).unwrap_or_default();
-    cursor::check_cluster(&store::cursors(database).await?, &cluster)?;
-    let (last_shared, _) = fork::last_shared(database, raft).await?;
-    let mut page = in_table(database, "events", query).await?;
+    cursor::check_cluster(&store::read_cursors(database).await?, &cluster)?;
+    let (last_shared, _) = fork::find_last_shared_event(database, raft).await?;
+    let mut page = search_table(database, "events", query).await?;
     let newest = raft.newest_event()?.unwrap_or_default();
-    let is_ahead = |event: &Found| event.id.incarnation == newest.incarnation && event.id > newest;
+    let is_ahead = |event: &FoundEvent| event.id.incarnation == newest.incarnation && event.id > newest;
     if is_current {
-        // A row ahead of this node's log is newer than the query, or comes from another copy of the cluster.
-        // Leave it out, and do not let the next page start beyond it.
-        page.found.retain(|event| !is_ahead(event));
-        // `stopped` is the event after which the next page continues.
-        page.stopped =
-            page.stopped.filter(|at| query.backwards || *at <= newest || at.incarnation > newest.incarnation);
+        // A row ahead of this node's event log was either written after the query arrived, or comes from
+        // another copy of the cluster. Leave it out.
+        page.events.retain(|event| !is_ahead(event));
+        // `stopped_at` is the id from which the next page continues. A forward search must not continue from
+        // a row that was left out, because it would skip the events that this node has yet to record. So
+        // `stopped_at` is cleared in that case.
+        page.stopped_at = page
+            .stopped_at
+            .filter(|at| query.backwards || *at <= newest || at.incarnation > newest.incarnation);
     }
-    // Another copy of the cluster may have set the abandoned marks in Postgres, so correct them from this
-    // node's log where it has the events.
-    for event in page.found.iter_mut().filter(|event| event.recorded.is_some() && !is_ahead(event)) {
-        if let Some(is_ours) = fork::is_ours(raft, event.id, event.link)? {
-            event.shown.abandoned = !is_ours;
+    // Another copy of the cluster might have set the `abandoned` flags in Postgres, so correct them from this
+    // node's event log, as far as that log reaches back. `chain_hash`, a hash over an event and its predecessors,
+    // distinguishes events with the same id. `recorded_event` is `None` for gap rows and unparsable rows.
+    for event in page.events.iter_mut().filter(|event| event.recorded_event.is_some() && !is_ahead(event)) {
+        if let Some(is_in_log) = fork::is_in_own_log(raft, event.id, event.chain_hash)? {
+            event.api_event.abandoned = !is_in_log;
         }
     }
     let mut pages = vec![page];
     if schema::has_table(database, "displaced_events").await? {
-        let mut page = in_table(database, "displaced_events", query).await?;
-        page.found.iter_mut().for_each(|event| event.shown.abandoned = true);
+        let mut page = search_table(database, "displaced_events", query).await?;
+        page.events.iter_mut().for_each(|event| event.api_event.abandoned = true);
         pages.push(page);
     }
     Ok((pages, Some(last_shared)))
 }
 
-async fn in_table(database: &mut Database, table: &str, query: &Query) -> Result<Page, sqlx::Error> {
+async fn search_table(database: &mut Database, table: &str, query: &Query) -> Result<Page, sqlx::Error> {
     let sql = sql::HISTORY_PAGE.replace("FROM events", &format!("FROM {table}"));
     let sql = if query.backwards { sql.replace(" ASC", " DESC") } else { sql };
-    // In Postgres an id is the triple (incarnation, log index, ordinal).
-    let after = query.after.map_or((-1, -1, -1), store::id);
-    let before = query.before.map_or((i64::MAX, 0, 0), store::id);
-    let page = statement(AssertSqlSafe(sql))
+    let after = query.after.map_or((-1, -1, -1), store::id_columns);
+    let before = query.before.map_or((i64::MAX, 0, 0), store::id_columns);
+    let page_statement = statement(AssertSqlSafe(sql))
         .bind(after.0)
         .bind(after.1)
         .bind(after.2)
         .bind(before.0)
         .bind(before.1)
-        // A gap row has ordinal -1 and belongs to the event with ordinal 0, so exclude it together with that
-        // event.
+        // A gap row is stored with ordinal -1, just before the event with ordinal 0. If that event is the
+        // excluded upper bound, exclude its gap row too.
         .bind(if before.2 == 0 { -1 } else { before.2 })
-        .bind(store::text(&query.project))
+        .bind(store::replace_nul(&query.project))
         .bind(&query.runner)
-        .bind(store::text(&query.actor))
+        .bind(store::replace_nul(&query.actor))
         .bind(matching_types(&query.types))
-        .bind(query.audited)
+        // An audit event records a user's request. Its verb is the name of that request, such as `launch`.
+        .bind(query.audit_only)
         .bind(&query.verbs)
-        .bind(store::to_millis(query.since_ms))
-        .bind(store::to_millis(query.until_ms))
+        .bind(store::to_bigint_millis(query.since_ms))
+        .bind(store::to_bigint_millis(query.until_ms))
         .bind((query.limit + SPARE_ROWS) as i64);
-    let found = database.rows(page).await?.iter().map(parse_row).collect::<Result<Vec<_>, _>>()?;
+    let found =
+        database.fetch_rows(page_statement).await?.iter().map(parse_row).collect::<Result<Vec<_>, _>>()?;
     let stopped = found.get(query.limit + SPARE_ROWS - 1).map(|last| last.id);
-    Ok(Page { found, stopped })
+    Ok(Page { events: found, stopped_at: stopped })
 }
 
 /// Parses a row with the columns of `sql::HISTORY_PAGE`.
-fn parse_row(row: &PgRow) -> Result<Found, sqlx::Error> {
+fn parse_row(row: &PgRow) -> Result<FoundEvent, sqlx::Error> {
     let text = |column: usize| row.try_get::<Option<String>, _>(column).map(Option::unwrap_or_default);
-    let (id, host) = (store::event_id(row)?, text(10)?);
-    let shown = v1::Event {
-        id: Some(id::event_id(id)),
+    let (id, host_name) = (store::read_event_id(row)?, text(10)?);
+    let api_event = v1::Event {
+        id: Some(id::event_id_to_proto(id)),
         time_unix_ms: row.try_get(3)?,
         r#type: text(4)?,
         actor: text(5)?,
         project: text(6)?,
         runner: text(7)?,
-        epoch: text(8)?.parse().ok().map(id::epoch),
-        host: if host.is_empty() { text(9)? } else { host },
+        // A runner can be started several times. The epoch identifies one of those starts.
+        epoch: text(8)?.parse().ok().map(id::epoch_to_proto),
+        // Column 9 is the host's id.
+        host: if host_name.is_empty() { text(9)? } else { host_name },
         reason: text(11)?,
         abandoned: row.try_get(17)?,
         runner_name: text(18)?,
     };
-    // The verb, arguments and outcome of an audited request.
+    // If the event records a user's request: the request's name, arguments and outcome.
     let request = [text(12)?, text(13)?, text(14)?];
-    Ok(Found { id, link: store::link(row, 15)?, shown, request, recorded: verify::event_of(row, id)? })
+    Ok(FoundEvent {
+        id,
+        // A `Link` is one hash in the hash chain of events.
+        chain_hash: store::read_chain_hash(row, 15)?,
+        api_event,
+        request,
+        recorded_event: verify::parse_event(row, id)?,
+    })
 }
 
-/// Scans this node's event log for one page, for at most [`SCAN_FOR`].
-fn in_log(raft: &Handle, query: &Query) -> Result<Page, EventError> {
-    let last_too_old = |state: &State| {
+/// Scans this node's event log for one page, for at most [`SCAN_TIME_LIMIT`].
+fn search_log(raft: &Handle, query: &Query) -> Result<Page, EventError> {
+    // The log is divided into segments. Skip those whose newest event is older than the queried time range.
+    let last_skipped_id = |state: &State| {
         state
             .segments()
             .take_while(|segment| segment.newest.0 < query.since_ms)
             .last()
             .map(|segment| segment.last)
     };
-    let after = query.after.max(raft.read(last_too_old)).unwrap_or_default();
-    let before = query.before.unwrap_or_else(|| fork::end_of(u64::MAX));
+    let after = query.after.max(raft.read(last_skipped_id)).unwrap_or_default();
+    // Without an upper bound, use the highest possible id.
+    let before = query.before.unwrap_or_else(|| fork::id_after_incarnation(u64::MAX));
     let (began, mut found) = (Instant::now(), Vec::new());
-    let mut at = if query.backwards { before } else { after };
-    while began.elapsed() < SCAN_FOR {
+    let mut position = if query.backwards { before } else { after };
+    while began.elapsed() < SCAN_TIME_LIMIT {
         let read = match query.backwards {
-            true => raft.events_upto(at.previous(), EVENTS_READ_MAX),
-            false => raft.events_after(Some(at), EVENTS_READ_MAX),
+            true => raft.events_upto(position.previous(), EVENTS_READ_MAX),
+            false => raft.events_after(Some(position), EVENTS_READ_MAX),
         };
         let mut events = match read {
-            // Older events have been trimmed, so the page begins with the oldest kept one.
+            // Older events have been deleted from the log, so the page begins with the oldest kept one.
             Err(EventError::Trimmed { .. }) => raft.events_after(None, EVENTS_READ_MAX)?,
             read => read?,
         };
         events.retain(|event| after < event.id && event.id < before);
-        let Some(last) = events.last() else { return Ok(Page { found, stopped: None }) };
-        at = last.id;
-        found.extend(events.into_iter().filter(|event| query.matches(event)).map(Found::from));
+        let Some(last) = events.last() else { return Ok(Page { events: found, stopped_at: None }) };
+        position = last.id;
+        found.extend(events.into_iter().filter(|event| query.matches(event)).map(FoundEvent::from));
         if found.len() > query.limit {
             break;
         }
     }
-    Ok(Page { found, stopped: Some(at) })
+    Ok(Page { events: found, stopped_at: Some(position) })
 }

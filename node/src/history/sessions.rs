@@ -1,5 +1,6 @@
-//! Writes the Postgres table `sessions`. It holds no conversations: the column `transcript` only says where
-//! the nodes store a session's conversation.
+//! Writes the Postgres table `sessions`. A *session* is one conversation of a coding agent. While it is active, the coding agent
+//! runs as a *runner*, a command that the cluster runs. The table does not hold the text of the conversations: its column
+//! `transcript` only says where the cluster stores that text. The SQL statement derives that column from the session's id.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +14,16 @@ use crate::history::sql;
 #[derive(Debug, Default)]
 pub(crate) struct SessionRows {
     /// Each session to insert or update, with whether it currently has a runner.
-    present: Vec<(SessionRecord, bool)>,
+    upserts: Vec<(SessionRecord, bool)>,
     /// The ids of the sessions to delete.
     deleted: Vec<String>,
 }
 
 impl SessionRows {
-    /// The sessions that the events concern.
-    pub(crate) fn of(state: &State, events: &[RecordedEvent]) -> Self {
-        // A session event has the session's id as its reason. Any other event leads to a session through its runner.
+    /// The changes for the sessions that the events concern.
+    pub(crate) fn for_events(state: &State, events: &[RecordedEvent]) -> Self {
+        // A session event holds the session's id in its `reason` field. For any other event, use the session of the event's
+        // runner.
         let session_id = |event: &RecordedEvent| match event.kind.as_str().starts_with("session.") {
             true => event.reason.parse().ok(),
             false => Some(state.runner(event.runner?)?.spec.session.as_ref()?.id),
@@ -29,31 +31,36 @@ impl SessionRows {
         let ids: BTreeSet<_> = events.iter().filter_map(session_id).collect();
         let deleted = events.iter().filter(|event| event.kind == EventKind::SessionDeleted);
         let deleted = deleted.map(|event| event.reason.clone()).collect();
-        Self { deleted, ..Self::with(state, ids.into_iter().filter_map(|id| state.session(id))) }
+        Self { deleted, ..Self::for_sessions(state, ids.into_iter().filter_map(|id| state.session(id))) }
     }
 
-    /// The rows of the given sessions.
-    pub(crate) fn with<'a>(state: &State, sessions: impl Iterator<Item = &'a SessionRecord>) -> Self {
-        let present =
-            sessions.filter(|row| !row.deleted).map(|row| (row.clone(), row.owner(state).is_some()));
-        Self { present: present.collect(), deleted: Vec::new() }
+    /// The changes that insert or update the given sessions. Sessions that are marked as deleted are skipped.
+    pub(crate) fn for_sessions<'a>(state: &State, sessions: impl Iterator<Item = &'a SessionRecord>) -> Self {
+        let upserts =
+            sessions.filter(|row| !row.deleted).map(|row| (row.clone(), row.owning_runner(state).is_some()));
+        Self { upserts: upserts.collect(), deleted: Vec::new() }
     }
 
     pub(crate) async fn write(&self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
-        let bigint = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-        // A session that was rebuilt from its stored files has unverified times. Clamp them, since Postgres
-        // refuses times beyond its calendar.
-        let time = |at: Millis| bigint(at.0.min(1 << 47));
-        let rows = || self.present.iter();
-        if !self.present.is_empty() {
+        let to_bigint = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+        // Postgres refuses a time that is too far in the future, so limit times to 2^47 ms, which is in the 65th century. Such a
+        // time can occur in a record that the cluster has rebuilt from a session's stored files, whose times it does not check.
+        let clamp_time = |at: Millis| to_bigint(at.0.min(1 << 47));
+        let rows = || self.upserts.iter();
+        if !self.upserts.is_empty() {
             let query = statement(sql::UPSERT_SESSIONS)
                 .bind(rows().map(|(row, _)| row.id.to_string()).collect::<Vec<_>>())
                 .bind(rows().map(|(row, _)| row.project.to_string()).collect::<Vec<_>>())
                 .bind(rows().map(|(row, _)| row.runner.map(|id| id.to_string())).collect::<Vec<_>>())
-                .bind(rows().map(|(row, _)| time(row.created_at)).collect::<Vec<_>>())
+                .bind(rows().map(|(row, _)| clamp_time(row.created_at)).collect::<Vec<_>>())
                 // The column `ended_at`, which is null while the session has a runner.
-                .bind(rows().map(|(row, live)| (!live).then(|| time(row.active_at))).collect::<Vec<_>>())
-                .bind(rows().map(|(row, _)| bigint(row.summary.tokens())).collect::<Vec<_>>());
+                .bind(
+                    rows()
+                        .map(|(row, has_runner)| (!has_runner).then(|| clamp_time(row.active_at)))
+                        .collect::<Vec<_>>(),
+                )
+                // The number of AI model tokens that the session has used.
+                .bind(rows().map(|(row, _)| to_bigint(row.summary.tokens())).collect::<Vec<_>>());
             query.execute(&mut *connection).await?;
         }
         if !self.deleted.is_empty() {

@@ -1,22 +1,27 @@
-//! All SQL statements for the event history in Postgres, except those that create tables (`migrations/`,
-//! `schema.rs` and `months.rs`). A test prepares each of them on a migrated server.
+//! All SQL statements for the event history in Postgres, except those that create tables, which are in `migrations/`, `schema.rs`
+//! and `months.rs`. A test prepares every statement of this file on a real server.
 //!
-//! An event id is `(incarnation, log_index, ordinal)`, where each restore from a backup raises the
-//! *incarnation*. An event's `link` is its hash in the audit chain.
+//! An event id is `(incarnation, log_index, ordinal)`. The *incarnation* is a number that each restore from a backup raises.
+//! `log_index` is the index of the Raft log entry that caused the event, and `ordinal` numbers the events of that entry. An
+//! event's `link` is a hash of the event and of the previous event's link, which makes tampering detectable. The `hmac` column
+//! signs the row with a key that is not in the database. The columns `verb`, `arguments` and `outcome` describe a person's
+//! request, and are set only on the first event that the request caused.
 //!
-//! The *projector* is the task that writes the events to Postgres. It keeps its position in a *cursor* row. A *seed*
-//! refills the tables from the cluster's state. The columns `seen_incarnation` and `seen_index` are a row's
-//! *version*: the log position at which it was written.
+//! The *projector* is the task that writes the events to Postgres. It keeps its position in a *cursor*, a row of
+//! `projection_cursor`. Each incarnation has its own cursor, and only the one in use is *active*. The projector also writes
+//! tables that mirror the cluster's state, such as `projects` and `runners` (a runner is one command that the cluster runs). To
+//! *seed* these tables is to refill them from the current state. The columns `seen_incarnation` and `seen_index` are a row's
+//! *version*: the position in the Raft log at which the row was written.
 //!
-//! After a restore, Postgres may hold events that the cluster no longer has. The *fork* is the last event that both
-//! share, and the rows after it are *abandoned*.
+//! After a restore, Postgres might hold events that the cluster no longer has. The *fork* is the last event that Postgres and the
+//! cluster share. What Postgres received between the fork and the restore is *abandoned*.
 //!
-//! The *relay* is the task that publishes the `outbox` table to RabbitMQ. Messages with the same `order_key` are
+//! The *relay* is the task that publishes the messages in the `outbox` table to RabbitMQ. Messages with the same `order_key` are
 //! delivered in order.
 
-/// Returns whether the server accepts writes, and the schema that holds the tables. That schema is found even if it
-/// is no longer first in the search path.
-pub(crate) const SERVER: &str = "\
+/// Returns whether the server accepts writes, and the name of the schema that holds the history tables. The query looks in every
+/// schema of the search path and at this user's own tables, in case the search path has changed since the tables were created.
+pub(crate) const WRITABLE_AND_SCHEMA: &str = "\
 SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off',
        quote_ident(coalesce((
            SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -28,10 +33,10 @@ pub(crate) const ENCODING: &str = "SELECT current_setting('server_encoding')";
 
 pub(crate) const HAS_TABLE: &str = "SELECT to_regclass($1) IS NOT NULL";
 
-pub(crate) const MIGRATIONS: &str =
+pub(crate) const APPLIED_MIGRATIONS: &str =
     "SELECT version, checksum FROM _sqlx_migrations WHERE success ORDER BY version";
 
-pub(crate) const NOTE_MIGRATION: &str = "\
+pub(crate) const RECORD_MIGRATION: &str = "\
 INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time) VALUES ($1, $2, true, $3, $4)";
 
 /// Takes the lock that serializes the creation of tables and cursors. Its key is "stratavo" in ASCII.
@@ -39,15 +44,16 @@ pub(crate) const LOCK_SCHEMA: &str =
     "SELECT pg_backend_pid() FROM pg_advisory_xact_lock(8319400174550087279)";
 
 /// Returns a row if the backend process $1 still holds the lock of [`LOCK_SCHEMA`].
-pub(crate) const HOLDS_SCHEMA: &str = "SELECT 1 FROM pg_locks WHERE pid = $1 AND locktype = 'advisory'";
+pub(crate) const HOLDS_SCHEMA_LOCK: &str = "SELECT 1 FROM pg_locks WHERE pid = $1 AND locktype = 'advisory'";
 
-/// Whether tables may be created, and who owns `events` if this user does not.
-pub(crate) const RIGHTS: &str = "\
+/// Returns whether this user is allowed to create tables. The second column names the owner of `events`, or is NULL if this user
+/// has the owner's rights.
+pub(crate) const DDL_RIGHTS: &str = "\
 SELECT coalesce(has_schema_privilege(current_schema(), 'CREATE'), false),
        (SELECT pg_get_userbyid(relowner)::text FROM pg_class
         WHERE oid = to_regclass('events') AND NOT pg_has_role(relowner, 'USAGE'))";
 
-/// Tables with this name prefix, and whether each is a partition of `events`.
+/// Returns the tables whose name starts with $1, and whether each is one of the monthly partitions of `events`.
 pub(crate) const MONTH_TABLES: &str = "\
 SELECT relname::text, EXISTS (SELECT 1 FROM pg_inherits WHERE inhrelid = c.oid AND inhparent = 'events'::regclass)
 FROM pg_class c WHERE relkind IN ('r', 'p') AND starts_with(relname, $1)";
@@ -59,8 +65,9 @@ SELECT cluster, incarnation, at_incarnation, at_index, at_ordinal,
        (extract(epoch FROM clock_timestamp() - updated_at) * 1000)::bigint
 FROM projection_cursor ORDER BY incarnation DESC";
 
-/// Moves the cursor by compare-and-swap (rule P27 in docs/protocol.md). Updates no row if another writer has
-/// moved it.
+/// Moves the cursor by compare-and-swap (rule P27 in docs/protocol.md). Updates no row if another writer has moved it. The cursor
+/// moves from the event id ($6, $7, $8) with the link $11 to the id ($3, $4, $5) with the link $10. $9 is true if the tables have
+/// just been seeded, which fulfils a [`REQUEST_REBUILD`].
 pub(crate) const MOVE_CURSOR: &str = "\
 UPDATE projection_cursor
 SET at_incarnation = $3, at_index = $4, at_ordinal = $5, rebuild_requested = rebuild_requested AND NOT $9, link = $10,
@@ -68,15 +75,16 @@ SET at_incarnation = $3, at_index = $4, at_ordinal = $5, rebuild_requested = reb
 WHERE cluster = $1 AND incarnation = $2 AND state = 'active'
   AND at_incarnation = $6 AND at_index = $7 AND at_ordinal = $8 AND link IS NOT DISTINCT FROM $11";
 
-/// Updates the cursor's timestamp, so that a restored copy of the cluster sees that this one still runs.
-/// Returns no row if another writer has changed the cursor.
+/// Updates the cursor's timestamp. If someone restores a second cluster from a backup, the timestamp shows that the original
+/// cluster is still running. Returns no row if another writer has changed the cursor.
 pub(crate) const TOUCH_CURSOR: &str = "\
 UPDATE projection_cursor SET updated_at = now()
 WHERE incarnation = $1 AND state = 'active' AND NOT rebuild_requested
   AND (at_incarnation, at_index, at_ordinal) = ($2, $3, $4) AND link IS NOT DISTINCT FROM $5
 RETURNING 1";
 
-/// Locks the active cursor. This waits for a transaction that is moving the cursor, and blocks the next one.
+/// Locks the active cursor. This waits for any transaction that is moving the cursor, and keeps other transactions from moving
+/// it.
 pub(crate) const LOCK_CURSOR: &str =
     "SELECT incarnation FROM projection_cursor WHERE state = 'active' FOR UPDATE";
 
@@ -88,11 +96,15 @@ VALUES ($1, $2, $3, $4, $5, 'active', $6)";
 pub(crate) const ABANDON_CURSOR: &str = "\
 UPDATE projection_cursor SET state = 'abandoned', abandoned_after = $2, updated_at = now() WHERE incarnation = $1";
 
-/// Lets this transaction past the trigger that keeps `events` append-only.
+/// Allows this transaction to run [`DISPLACE_EVENTS`], which the trigger that keeps `events` append-only would otherwise refuse.
 pub(crate) const ALLOW_DISPLACING: &str = "SELECT set_config('stratavore.displacing', 'on', true)";
 
-/// Moves events to the table `displaced_events`, because this cluster needs their ids for its own events. It moves
-/// those after the fork ($1, $2, $3) whose incarnation is at least $4 or is listed in $5.
+/// Moves abandoned events whose ids this cluster might need to the table `displaced_events`. Ids can collide because the cluster
+/// that wrote those events might have used the same incarnation as this one, for example if one backup was restored twice.
+///
+/// An event is moved if it comes after the fork ($1, $2, $3), and its incarnation is at least $4 or is listed in $5. $4 is this
+/// cluster's current incarnation. This cluster might have gone through earlier incarnations since the fork; $5 lists those in
+/// which it has events after the fork.
 pub(crate) const DISPLACE_EVENTS: &str = "\
 WITH moved AS (
     DELETE FROM events
@@ -100,7 +112,7 @@ WITH moved AS (
     RETURNING *)
 INSERT INTO displaced_events SELECT * FROM moved ON CONFLICT DO NOTHING";
 
-/// Whether [`DISPLACE_EVENTS`] would move any event.
+/// Returns a row if [`DISPLACE_EVENTS`] would move any event.
 pub(crate) const ANY_TO_DISPLACE: &str = "\
 SELECT 1 FROM events
 WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation >= $4 OR incarnation = ANY ($5::bigint[]))
@@ -116,8 +128,8 @@ pub(crate) const DISPLACE_CURSORS: &str = "\
 DELETE FROM projection_cursor
 WHERE ((at_incarnation, at_index, at_ordinal) > ($1, $2, $3) AND at_incarnation = ANY ($5::bigint[])) OR incarnation >= $4";
 
-/// Ids and links up to an id, the newest first.
-pub(crate) const LINKS_BACKWARDS: &str = "\
+/// Returns the ids and links of the events at or before the id ($1, $2, $3), the newest first.
+pub(crate) const NEWEST_IDS_AND_LINKS: &str = "\
 SELECT incarnation, log_index, ordinal, link FROM events
 WHERE (incarnation, log_index, ordinal) <= ($1, $2, $3) AND ordinal >= 0
 ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 256";
@@ -126,8 +138,7 @@ ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 256";
 pub(crate) const REQUEST_REBUILD: &str = "\
 UPDATE projection_cursor SET rebuild_requested = true WHERE incarnation = $1 AND state = 'active'";
 
-/// The id of the newest event.
-pub(crate) const NEWEST: &str = "\
+pub(crate) const NEWEST_EVENT_ID: &str = "\
 SELECT incarnation, log_index, ordinal FROM events ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1";
 
 pub(crate) const INSERT_EVENTS: &str = "\
@@ -193,8 +204,8 @@ ON CONFLICT (scope, period) DO UPDATE SET
 WHERE (token_budgets.amount, token_budgets.used, token_budgets.period_started_at)
       <> (excluded.amount, excluded.used, excluded.period_started_at)";
 
-/// Writes runners. A runner that the cluster has already deleted is passed with many NULLs, among them its name.
-/// Those columns keep their stored values.
+/// Writes runners. If the cluster has already deleted a runner, the caller passes NULL for its name and for the other values that
+/// are no longer known. Those columns keep their stored values.
 pub(crate) const UPSERT_RUNNERS: &str = "\
 INSERT INTO runners (id, project, name, state, epoch, host_id, host, command, on_disconnect, restart, reason,
                      exit_code, exit_signal, exit_reason, restarts, created_by,
@@ -235,68 +246,71 @@ ON CONFLICT (id) DO UPDATE SET runner = excluded.runner, ended_at = excluded.end
 
 pub(crate) const DELETE_SESSIONS: &str = "DELETE FROM sessions WHERE id = ANY ($1::text[])";
 
-/// Marks the rows written after the fork as abandoned, and lowers their version to the fork's. The seed then
-/// overwrites those that this cluster has.
+/// Marks the projects that were written after the fork ($1, $2) as abandoned, and lowers their version to that of the fork. The
+/// lower version lets the seeding that follows overwrite each project that the cluster still has.
 pub(crate) const ABANDON_PROJECTS: &str = "\
 UPDATE projects SET abandoned = true, seen_incarnation = $1, seen_index = $2 WHERE (seen_incarnation, seen_index) > ($1, $2)";
 
-/// See [`ABANDON_PROJECTS`].
+/// Lowers the version of quota rows, as [`ABANDON_PROJECTS`] does for projects.
 pub(crate) const ABANDON_QUOTAS: &str = "\
 UPDATE resource_quotas SET seen_incarnation = $1, seen_index = $2 WHERE (seen_incarnation, seen_index) > ($1, $2)";
 
-/// See [`ABANDON_PROJECTS`]. The seed lacks runners that ended long ago, so a runner counts as abandoned only if it
-/// has no event in `current_events`.
+/// Like [`ABANDON_PROJECTS`], but for runners. Seeding clears `abandoned` only for runners that are in the cluster's state, and
+/// the state omits runners that ended long ago. Such a runner would stay marked even if it belongs to this cluster's history. To
+/// avoid that, a runner is marked only if it has no event in `current_events`, the view of the events that are not abandoned.
 pub(crate) const ABANDON_RUNNERS: &str = "\
 UPDATE runners SET abandoned = NOT EXISTS (SELECT 1 FROM current_events e WHERE e.runner = runners.id),
     seen_incarnation = $1, seen_index = $2
 WHERE abandoned OR (seen_incarnation, seen_index) > ($1, $2)";
 
-/// Inserts a row that stands for lost events. Its ordinal -1 sorts it just before the first event after them.
+/// Inserts a row that stands for a range of events that were lost before they reached Postgres. The row has the log index of the
+/// first event after that range, and the ordinal -1, so it sorts just before that event.
 pub(crate) const INSERT_GAP: &str = "\
 INSERT INTO events (occurred_at, incarnation, log_index, ordinal, type, actor, reason, link, hmac)
 VALUES ('epoch'::timestamptz + $1 * interval '1 millisecond', $2, $3, -1, 'history.gap', 'system', $4, $5, $6)
 ON CONFLICT DO NOTHING";
 
-/// The next page of undelivered messages after an id.
+/// Returns up to $4 undelivered messages after the id ($1, $2, $3).
 pub(crate) const OUTBOX_PAGE: &str = "\
 SELECT incarnation, log_index, ordinal, order_key, routing_key, type, subject, payload, attempts,
        (extract(epoch FROM occurred_at) * 1000)::bigint AS at
 FROM outbox WHERE NOT delivered AND (incarnation, log_index, ordinal) > ($1, $2, $3)
 ORDER BY incarnation, log_index, ordinal LIMIT $4";
 
-/// The oldest undelivered messages of one order key, up to an id.
+/// Returns the oldest undelivered messages with the order key $1, up to and including the id ($2, $3, $4).
 pub(crate) const OUTBOX_OF_KEY: &str = "\
 SELECT incarnation, log_index, ordinal, order_key, routing_key, type, subject, payload, attempts,
        (extract(epoch FROM occurred_at) * 1000)::bigint AS at
 FROM outbox WHERE NOT delivered AND order_key = $1 AND (incarnation, log_index, ordinal) <= ($2, $3, $4)
 ORDER BY incarnation, log_index, ordinal LIMIT $5";
 
-pub(crate) const NEWEST_MESSAGE: &str = "\
+pub(crate) const NEWEST_MESSAGE_ID: &str = "\
 SELECT incarnation, log_index, ordinal FROM outbox ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1";
 
-/// Marks messages as finished. If some queue did not get a message, `last_error` gives the reason.
+/// Marks messages as delivered, so that they are not sent again. This includes messages that some RabbitMQ queue did not get;
+/// `last_error` then gives the reason. `parked` means that the relay gave up on the message because RabbitMQ kept refusing it.
 pub(crate) const MARK_DELIVERED: &str = "\
 UPDATE outbox SET delivered = true, delivered_at = now(), parked = t.error IS NOT DISTINCT FROM 'refused', last_error = t.error
 FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::text[]) AS t(incarnation, log_index, ordinal, error)
 WHERE outbox.incarnation = t.incarnation AND outbox.log_index = t.log_index AND outbox.ordinal = t.ordinal";
 
-/// Records the attempts of messages that the broker has refused, and that will be retried.
+/// Records the number of attempts for messages that RabbitMQ has refused and that will be retried.
 pub(crate) const MARK_FAILED: &str = "\
 UPDATE outbox SET attempts = t.attempts, last_error = 'refused'
 FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[]) AS t(incarnation, log_index, ordinal, attempts)
 WHERE outbox.incarnation = t.incarnation AND outbox.log_index = t.log_index AND outbox.ordinal = t.ordinal
   AND NOT outbox.delivered";
 
-/// The number of undelivered messages and the age of the oldest. From 100,000 on it uses the server's
-/// estimate, since counting would delay the relay.
+/// Returns the number of undelivered messages and the age of the oldest. If there are 100,000 or more, the number is Postgres's
+/// estimate, since counting them all would delay the relay.
 pub(crate) const OUTBOX_DEPTH: &str = "\
 SELECT CASE WHEN count(*) < 100000 THEN count(*)
             ELSE greatest(count(*), (SELECT reltuples::bigint FROM pg_class WHERE oid = to_regclass('outbox_undelivered'))) END,
        (extract(epoch FROM now() - min(occurred_at)) * 1000)::bigint
 FROM (SELECT occurred_at FROM outbox WHERE NOT delivered ORDER BY incarnation, log_index, ordinal LIMIT 100000) AS oldest";
 
-/// Delivered messages are deleted after a week, a few thousand at a time. The newest stays, because it shows up to which
-/// event messages have been created.
+/// Deletes up to 5000 messages that were delivered more than a week ago. The newest message is always kept, because its id tells
+/// the projector where to continue creating messages.
 pub(crate) const PRUNE_OUTBOX: &str = "\
 DELETE FROM outbox USING (
     SELECT incarnation, log_index, ordinal FROM outbox
@@ -306,7 +320,8 @@ DELETE FROM outbox USING (
 WHERE outbox.incarnation = aged.incarnation AND outbox.log_index = aged.log_index AND outbox.ordinal = aged.ordinal
 RETURNING 1";
 
-/// Every column of the rows between two ids, including abandoned ones.
+/// Returns every column of the events after the id ($1, $2, $3), up to and including the id ($4, $5, $6). Abandoned events are
+/// included.
 pub(crate) const EVENT_ROWS: &str = "\
 SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint,
        type, actor, project, runner, epoch, host_id, host, reason, verb, arguments, outcome, link, hmac
@@ -314,14 +329,14 @@ FROM events
 WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation, log_index, ordinal) <= ($4, $5, $6)
 ORDER BY incarnation, log_index, ordinal LIMIT $7";
 
-/// The first row that is not older than a time.
-pub(crate) const FIRST_SINCE: &str = "\
+/// Returns the id of the first event at or after the time $1, which is in Unix milliseconds.
+pub(crate) const FIRST_EVENT_SINCE: &str = "\
 SELECT incarnation, log_index, ordinal FROM events
 WHERE occurred_at >= 'epoch'::timestamptz + $1 * interval '1 millisecond'
 ORDER BY occurred_at, incarnation, log_index, ordinal LIMIT 1";
 
-/// The newest links of an incarnation up to an index.
-pub(crate) const LINKS_UPTO: &str = "\
+/// Returns the links of the newest events of incarnation $1 whose log index is at most $2.
+pub(crate) const NEWEST_LINKS_OF_INCARNATION: &str = "\
 SELECT link FROM events WHERE incarnation = $1 AND log_index <= $2 AND link IS NOT NULL
 ORDER BY log_index DESC, ordinal DESC LIMIT 64";
 
@@ -341,7 +356,7 @@ WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation, log_ind
   AND ($14 = 0 OR occurred_at < 'epoch'::timestamptz + $14 * interval '1 millisecond')
 ORDER BY incarnation ASC, log_index ASC, ordinal ASC LIMIT $15";
 
-/// Runners by name or by a prefix of the id; exact hits first, and of those the newest.
+/// Finds runners whose name is $1 or whose id starts with $1. Exact matches come first, and newer runners come before older ones.
 pub(crate) const FIND_RUNNER: &str = "\
 SELECT id, id = $1 OR name IS NOT DISTINCT FROM $1 AS exact FROM runners WHERE name = $1 OR starts_with(id, $1)
 ORDER BY exact DESC, created_at DESC NULLS LAST LIMIT 2";

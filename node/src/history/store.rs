@@ -1,9 +1,10 @@
-//! The transactions with which the *projector* copies events and table rows to Postgres, and conversions
-//! between Rust values and columns.
+//! The transactions with which the *projector* task copies the cluster's events and replicated state to Postgres. This module
+//! also converts between Rust values and columns.
 //!
-//! Each write also moves the *cursor*, the row that names the last copied event, so that every event is
-//! written exactly once (rule P27 in docs/protocol.md). A *link* is an event's hash in the audit chain, and
-//! the *incarnation* is a counter that each restore raises.
+//! Each write also moves the *cursor*, the row that names the last copied event, so that every event is written exactly once
+//! (rule P27 in docs/protocol.md). The events form a hash chain, the *audit chain*, and a *link* is an event's hash in that
+//! chain. The *incarnation* is a counter that goes up each time the cluster is restored from a backup. The cursor rows of earlier
+//! incarnations stay in the table, but only one cursor is *active*.
 
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Executor, Row, SqlSafeStr, SqlStr};
@@ -21,12 +22,13 @@ use crate::history::{outbox_table, sql};
 /// How the cursor changes in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CursorMove {
-    /// From one event to a later one; `rebuilt`: this also fulfils a request to rebuild the tables.
+    /// Moves the cursor from the event `from` to a later event. `rebuilt` is true if the transaction also fulfils an operator's
+    /// request to rebuild the tables.
     Forward { from: EventId, rebuilt: bool },
     /// Creates the first cursor in an empty database.
     First,
-    /// Takes over the database from another copy of the cluster, as after a restore, and creates a new
-    /// cursor.
+    /// Takes over the database from another copy of the cluster, for example after a restore, and creates a new cursor. The
+    /// `Fork` says where the histories of the two copies diverge.
     TakeOver(Fork),
 }
 
@@ -34,38 +36,41 @@ pub(crate) enum CursorMove {
 pub(crate) struct Write {
     pub(crate) cluster: String,
     pub(crate) incarnation: u64,
-    pub(crate) cursor: CursorMove,
-    /// Where the cursor is afterwards.
+    pub(crate) cursor_move: CursorMove,
+    /// The event that the cursor names after the transaction.
     pub(crate) upto: EventId,
     /// The link of the event `upto`.
-    pub(crate) link: Option<Link>,
-    /// The link of the event where the cursor is now.
+    pub(crate) upto_link: Option<Link>,
+    /// The link of the event that the cursor names before the transaction.
     pub(crate) from_link: Option<Link>,
-    /// Rows of the whole state, for a new or rebuilt history.
+    /// All rows of the replicated state. They are written when the tables are new or are being rebuilt.
     pub(crate) seed: Option<Batch>,
-    /// A row that records lost events before this batch, and its HMAC.
+    /// A *gap row*, which records that events before this batch were lost, and the row's HMAC.
     pub(crate) gap: Option<(Gap, Option<Vec<u8>>)>,
-    /// Some of the events may already exist, as after a rebuild.
+    /// Whether some of the events might be in Postgres already, for example after a rebuild.
     pub(crate) overlaps: bool,
+    /// The events to copy, with the rows of the replicated state that they changed.
     pub(crate) batch: Batch,
 }
 
 /// Runs the transaction. Returns false, having written nothing, if another writer has moved the cursor.
 ///
 /// # Errors
-/// A server error. The transaction may have been committed; reading the cursor shows whether it was.
-pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool, sqlx::Error> {
-    let mut tx = database.begin("").await?;
+/// A server error. The transaction might have been committed anyway; read the cursor to find out.
+pub(crate) async fn run_transaction(database: &mut Database, write: &Write) -> Result<bool, sqlx::Error> {
+    let extra_sql = "";
+    let mut tx = database.begin(extra_sql).await?;
     if !move_cursor(&mut tx, write).await? {
         tx.rollback().await?;
         return Ok(false);
     }
-    crash_point::reached(CrashPoint::CursorMoved);
+    // Tests use the crash points to kill the node between two steps.
+    crash_point::crash_if_requested(CrashPoint::CursorMoved);
     if let Some((gap, hmac)) = &write.gap {
         statement(sql::INSERT_GAP)
-            .bind(to_millis(gap.at.0))
-            .bind(to_bigint(gap.before.incarnation))
-            .bind(to_bigint(gap.before.index))
+            .bind(to_bigint_millis(gap.at.0))
+            .bind(to_bigint(gap.next_event.incarnation))
+            .bind(to_bigint(gap.next_event.index))
             .bind(&gap.reason)
             .bind(gap.link)
             .bind(hmac)
@@ -73,23 +78,24 @@ pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool
             .await?;
     }
     if let Some(seed) = &write.seed {
-        insert_rows(&mut tx, seed).await?;
+        upsert_state_rows(&mut tx, seed).await?;
     }
     insert_events(&mut tx, write).await?;
-    insert_rows(&mut tx, &write.batch).await?;
+    upsert_state_rows(&mut tx, &write.batch).await?;
+    // The messages announce the events to RabbitMQ. They wait in the outbox table until RabbitMQ has confirmed them.
     if !write.batch.messages.is_empty() {
-        outbox_table::insert(&write.batch.messages, write.overlaps).execute(&mut *tx).await?;
+        outbox_table::insert_statement(&write.batch.messages, write.overlaps).execute(&mut *tx).await?;
     }
-    crash_point::reached(CrashPoint::Projected);
+    crash_point::crash_if_requested(CrashPoint::Projected);
     tx.commit().await?;
-    crash_point::reached(CrashPoint::Committed);
+    crash_point::crash_if_requested(CrashPoint::Committed);
     Ok(true)
 }
 
-/// Moves or creates the cursor, and returns false if another writer was first.
+/// Moves or creates the cursor, and returns false if another writer has changed it first.
 async fn move_cursor(connection: &mut PgConnection, write: &Write) -> Result<bool, sqlx::Error> {
     let upto = write.upto;
-    match &write.cursor {
+    match &write.cursor_move {
         CursorMove::Forward { from, rebuilt } => {
             let moved = statement(sql::MOVE_CURSOR)
                 .bind(&write.cluster)
@@ -101,7 +107,7 @@ async fn move_cursor(connection: &mut PgConnection, write: &Write) -> Result<boo
                 .bind(to_bigint(from.index))
                 .bind(i64::from(from.ordinal))
                 .bind(*rebuilt)
-                .bind(write.link)
+                .bind(write.upto_link)
                 .bind(write.from_link)
                 .execute(connection)
                 .await?;
@@ -112,37 +118,44 @@ async fn move_cursor(connection: &mut PgConnection, write: &Write) -> Result<boo
     }
 }
 
-/// Creates a cursor. This takes an advisory lock, because an empty table has no row to compare and two
-/// clusters may start at once.
+/// Creates a cursor. Returns false if another writer came first.
+///
+/// This takes the *schema lock*, an advisory lock that serialises the creation of tables and cursors. A row lock is not enough,
+/// because two clusters might start at once, and an empty cursor table has no row to lock.
 async fn insert_cursor(
     connection: &mut PgConnection,
     write: &Write,
     fork: Option<&Fork>,
 ) -> Result<bool, sqlx::Error> {
     statement(sql::LOCK_SCHEMA).execute(&mut *connection).await?;
-    let active = statement(sql::LOCK_CURSOR).fetch_optional(&mut *connection).await?;
-    if active.map(|row| unsigned(&row, 0)).transpose()? != fork.and_then(|fork| fork.active_incarnation) {
+    let active_cursor = statement(sql::LOCK_CURSOR).fetch_optional(&mut *connection).await?;
+    // The active cursor must still have the incarnation that `fork` recorded. Without a fork, there must be no active cursor.
+    if active_cursor.map(|row| read_unsigned(&row, 0)).transpose()?
+        != fork.and_then(|fork| fork.active_incarnation)
+    {
         return Ok(false);
     }
+    // Mark the other copy's history as abandoned. This fails if that copy has written conflicting rows meanwhile.
     if let Some(fork) = fork
         && !fork.abandon_other_history(connection).await?
     {
         return Ok(false);
     }
-    let upto = id(write.upto);
+    let (upto_incarnation, upto_index, upto_ordinal) = id_columns(write.upto);
     statement(sql::INSERT_CURSOR)
         .bind(&write.cluster)
         .bind(to_bigint(write.incarnation))
-        .bind(upto.0)
-        .bind(upto.1)
-        .bind(upto.2)
-        .bind(write.link)
+        .bind(upto_incarnation)
+        .bind(upto_index)
+        .bind(upto_ordinal)
+        .bind(write.upto_link)
         .execute(connection)
         .await?;
     Ok(true)
 }
 
-/// Adds `ON CONFLICT DO NOTHING` to an insert only if `overlaps`, since it makes each row about 50 % slower.
+/// Adds `ON CONFLICT DO NOTHING` to an insert if `overlaps` is true, that is, if some of the rows might exist already. The clause
+/// is left out otherwise, because it makes inserting about 50 % slower.
 pub(crate) fn insert_sql(statement: &'static str, overlaps: bool) -> SqlStr {
     if overlaps {
         AssertSqlSafe(format!("{statement} ON CONFLICT DO NOTHING")).into_sql_str()
@@ -157,48 +170,51 @@ async fn insert_events(connection: &mut PgConnection, write: &Write) -> Result<(
     if events.is_empty() {
         return Ok(());
     }
-    let list = |of: &dyn Fn(&RecordedEvent) -> Option<String>| -> Vec<Option<String>> {
-        events.iter().map(of).collect()
+    let text_column = |value_of: &dyn Fn(&RecordedEvent) -> Option<String>| -> Vec<Option<String>> {
+        events.iter().map(value_of).collect()
     };
-    let audit = |event: &RecordedEvent, of: fn(&AuditRecord) -> &str| {
-        event.audit.as_deref().map(|a| of(a).to_owned())
+    let audit_field = |event: &RecordedEvent, field_of: fn(&AuditRecord) -> &str| {
+        event.audit.as_deref().map(|record| field_of(record).to_owned())
     };
-    let (at, incarnation, index, ordinal) = ids(batch);
+    let (times, incarnations, indexes, ordinals) = time_and_id_columns(batch);
     statement(insert_sql(sql::INSERT_EVENTS, write.overlaps))
-        .bind(at)
-        .bind(incarnation)
-        .bind(index)
-        .bind(ordinal)
-        .bind(list(&|event| Some(event.kind.to_string())))
-        .bind(list(&|event| Some(event.actor.to_string())))
-        .bind(list(&|event| event.project.as_ref().map(ToString::to_string)))
-        .bind(list(&|event| event.runner.map(|runner| runner.to_string())))
-        .bind(list(&|event| event.epoch.map(|epoch| epoch.to_string())))
-        .bind(list(&|event| event.host.map(|host| host.to_string())))
-        .bind(list(&|event| event.host_name.as_ref().map(ToString::to_string)))
-        .bind(list(&|event| Some(text(&event.reason))))
+        .bind(times)
+        .bind(incarnations)
+        .bind(indexes)
+        .bind(ordinals)
+        .bind(text_column(&|event| Some(event.kind.to_string())))
+        .bind(text_column(&|event| Some(event.actor.to_string())))
+        .bind(text_column(&|event| event.project.as_ref().map(ToString::to_string)))
+        .bind(text_column(&|event| event.runner.map(|runner| runner.to_string())))
+        .bind(text_column(&|event| event.epoch.map(|epoch| epoch.to_string())))
+        .bind(text_column(&|event| event.host.map(|host| host.to_string())))
+        .bind(text_column(&|event| event.host_name.as_ref().map(ToString::to_string)))
+        .bind(text_column(&|event| Some(replace_nul(&event.reason))))
         .bind(events.iter().map(|event| event.link).collect::<Vec<_>>())
         .bind(&batch.hmacs)
-        .bind(list(&|event| audit(event, |audit| &audit.verb)))
-        .bind(list(&|event| audit(event, |audit| &audit.arguments)))
-        .bind(list(&|event| audit(event, |audit| &audit.outcome)))
+        .bind(text_column(&|event| audit_field(event, |audit| &audit.verb)))
+        .bind(text_column(&|event| audit_field(event, |audit| &audit.arguments)))
+        .bind(text_column(&|event| audit_field(event, |audit| &audit.outcome)))
         .execute(connection)
         .await?;
     Ok(())
 }
 
-/// Times, incarnations, indexes and ordinals of a batch's events.
-fn ids(batch: &Batch) -> (Vec<i64>, Vec<i64>, Vec<i64>, Vec<i64>) {
+/// The times of a batch's events, followed by the three parts of their ids: the incarnation, the Raft index, and the ordinal (the
+/// position within the Raft entry).
+fn time_and_id_columns(batch: &Batch) -> (Vec<i64>, Vec<i64>, Vec<i64>, Vec<i64>) {
     let events = || batch.events.iter();
     (
-        events().map(|event| to_millis(event.at.0)).collect(),
+        events().map(|event| to_bigint_millis(event.at.0)).collect(),
         events().map(|event| to_bigint(event.id.incarnation)).collect(),
         events().map(|event| to_bigint(event.id.index)).collect(),
         events().map(|event| i64::from(event.id.ordinal)).collect(),
     )
 }
 
-async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(), sqlx::Error> {
+/// Inserts or updates the rows of the replicated state in `batch`: projects, quotas, sessions and runners.
+async fn upsert_state_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(), sqlx::Error> {
+    // The position in the Raft log at which the rows were read.
     let (incarnation, index) = (to_bigint(batch.seen_incarnation), to_bigint(batch.seen_index));
     let projects = || batch.projects.iter();
     if !batch.projects.is_empty() {
@@ -206,10 +222,10 @@ async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(),
         let quotas = projects().map(|row| i64::from(row.max_runners)).collect::<Vec<_>>();
         statement(sql::UPSERT_PROJECTS)
             .bind(&names)
-            .bind(projects().map(|row| text(&row.path)).collect::<Vec<_>>())
-            .bind(projects().map(|row| json(&row.command)).collect::<Vec<_>>())
+            .bind(projects().map(|row| replace_nul(&row.path)).collect::<Vec<_>>())
+            .bind(projects().map(|row| replace_nul_in_json(&row.command)).collect::<Vec<_>>())
             .bind(&quotas)
-            .bind(projects().map(|row| to_millis(row.created_at_ms)).collect::<Vec<_>>())
+            .bind(projects().map(|row| to_bigint_millis(row.created_at_ms)).collect::<Vec<_>>())
             .bind(incarnation)
             .bind(index)
             .execute(&mut *connection)
@@ -228,7 +244,7 @@ async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(),
 
 async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<(), sqlx::Error> {
     let rows = || batch.runners.iter();
-    let time = |at: Option<u64>| at.map(to_millis);
+    let optional_millis = |at: Option<u64>| at.map(to_bigint_millis);
     statement(sql::UPSERT_RUNNERS)
         .bind(rows().map(|row| row.id.clone()).collect::<Vec<_>>())
         .bind(rows().map(|row| row.project.clone()).collect::<Vec<_>>())
@@ -237,18 +253,18 @@ async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<
         .bind(rows().map(|row| row.epoch.clone()).collect::<Vec<_>>())
         .bind(rows().map(|row| row.host_id.clone()).collect::<Vec<_>>())
         .bind(rows().map(|row| row.host.clone()).collect::<Vec<_>>())
-        .bind(rows().map(|row| row.command.as_deref().map(json)).collect::<Vec<_>>())
+        .bind(rows().map(|row| row.command.as_deref().map(replace_nul_in_json)).collect::<Vec<_>>())
         .bind(rows().map(|row| row.on_disconnect.clone()).collect::<Vec<_>>())
         .bind(rows().map(|row| row.restart.clone()).collect::<Vec<_>>())
-        .bind(rows().map(|row| text(&row.reason)).collect::<Vec<_>>())
+        .bind(rows().map(|row| replace_nul(&row.reason)).collect::<Vec<_>>())
         .bind(rows().map(|row| row.exit_code).collect::<Vec<_>>())
         .bind(rows().map(|row| row.exit_signal).collect::<Vec<_>>())
-        .bind(rows().map(|row| row.exit_reason.as_deref().map(text)).collect::<Vec<_>>())
+        .bind(rows().map(|row| row.exit_reason.as_deref().map(replace_nul)).collect::<Vec<_>>())
         .bind(rows().map(|row| i64::from(row.restarts)).collect::<Vec<_>>())
         .bind(rows().map(|row| row.created_by.clone()).collect::<Vec<_>>())
-        .bind(rows().map(|row| time(row.created_at_ms)).collect::<Vec<_>>())
-        .bind(rows().map(|row| time(row.started_at_ms)).collect::<Vec<_>>())
-        .bind(rows().map(|row| time(row.ended_at_ms)).collect::<Vec<_>>())
+        .bind(rows().map(|row| optional_millis(row.created_at_ms)).collect::<Vec<_>>())
+        .bind(rows().map(|row| optional_millis(row.started_at_ms)).collect::<Vec<_>>())
+        .bind(rows().map(|row| optional_millis(row.ended_at_ms)).collect::<Vec<_>>())
         .bind(to_bigint(batch.seen_incarnation))
         .bind(to_bigint(batch.seen_index))
         .execute(connection)
@@ -256,22 +272,24 @@ async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<
     Ok(())
 }
 
-/// Creates a month's partition, if it does not exist.
+/// Creates a month's partition of the `events` table, if it does not exist.
 ///
 /// # Errors
 /// The server or the connection failed.
-pub(crate) async fn make_month(database: &mut Database, month: Month) -> Result<(), sqlx::Error> {
+pub(crate) async fn create_month_partition(database: &mut Database, month: Month) -> Result<(), sqlx::Error> {
     let mut tx = database.begin("SET LOCAL lock_timeout = '2s'").await?;
     statement(sql::LOCK_SCHEMA).execute(&mut *tx).await?;
-    let mut taken = Vec::new();
-    for table in statement(sql::MONTH_TABLES).bind(month.name()).fetch_all(&mut *tx).await? {
-        if table.try_get(1)? {
+    // Other tables might have the name that the partition would get. The partition then gets a name that is still free.
+    let mut used_names = Vec::new();
+    for table in statement(sql::MONTH_TABLES).bind(month.partition_name()).fetch_all(&mut *tx).await? {
+        let is_partition: bool = table.try_get(1)?;
+        if is_partition {
             return tx.commit().await;
         }
-        taken.push(table.try_get(0)?);
+        used_names.push(table.try_get(0)?);
     }
-    // The connection is reused after a failure, so its lock must be released now.
-    match (&mut *tx).execute(AssertSqlSafe(month.partition(&taken))).await {
+    // The connection is reused after a failure, so roll back explicitly to release the schema lock at once.
+    match (&mut *tx).execute(AssertSqlSafe(month.create_partition_sql(&used_names))).await {
         Ok(_) => tx.commit().await,
         Err(error) => tx.rollback().await.and(Err(error)),
     }
@@ -281,35 +299,37 @@ pub(crate) async fn make_month(database: &mut Database, month: Month) -> Result<
 ///
 /// # Errors
 /// The server or the connection failed.
-pub(crate) async fn cursors(database: &mut Database) -> Result<Vec<CursorRow>, sqlx::Error> {
-    let rows = database.rows(statement(sql::CURSORS)).await?;
+pub(crate) async fn read_cursors(database: &mut Database) -> Result<Vec<CursorRow>, sqlx::Error> {
+    let rows = database.fetch_rows(statement(sql::CURSORS)).await?;
     rows.iter()
         .map(|row| {
             Ok(CursorRow {
                 cluster: row.try_get(0)?,
-                incarnation: unsigned(row, 1)?,
-                at: EventId {
-                    incarnation: unsigned(row, 2)?,
-                    index: unsigned(row, 3)?,
-                    ordinal: u32::try_from(unsigned(row, 4)?).unwrap_or(u32::MAX),
+                incarnation: read_unsigned(row, 1)?,
+                last_event: EventId {
+                    incarnation: read_unsigned(row, 2)?,
+                    index: read_unsigned(row, 3)?,
+                    ordinal: u32::try_from(read_unsigned(row, 4)?).unwrap_or(u32::MAX),
                 },
+                // If a restore has undone the later events of this incarnation, the last Raft index that is still valid.
                 abandoned_after: row
                     .try_get::<Option<i64>, _>(5)?
                     .map(|index| u64::try_from(index).unwrap_or(0)),
                 rebuild_requested: row.try_get(6)?,
-                link: link(row, 7)?,
-                silent_ms: unsigned(row, 8)?,
+                link: read_chain_hash(row, 7)?,
+                // The time since the row was last updated.
+                silent_ms: read_unsigned(row, 8)?,
             })
         })
         .collect()
 }
 
-/// The newest row of `events`.
+/// Returns the id of the newest row in the `events` table.
 ///
 /// # Errors
 /// The server or the connection failed.
-pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
-    database.rows(statement(sql::NEWEST)).await?.first().map(event_id).transpose()
+pub(crate) async fn read_newest_event_id(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
+    database.fetch_rows(statement(sql::NEWEST_EVENT_ID)).await?.first().map(read_event_id).transpose()
 }
 
 /// Converts to Postgres's signed `bigint`, saturating. No real index or time is that large.
@@ -317,51 +337,51 @@ pub(crate) fn to_bigint(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-/// Converts Unix milliseconds, clamped to the year 9999, so that a wrong clock cannot make Postgres refuse a
-/// write.
-pub(crate) fn to_millis(value: u64) -> i64 {
+/// Converts Unix milliseconds to a `bigint`. The time is clamped to the year 9999, so that a wrong clock cannot make Postgres
+/// refuse a write.
+pub(crate) fn to_bigint_millis(value: u64) -> i64 {
     const YEAR_9999: u64 = 253_402_214_400_000;
     to_bigint(value.min(YEAR_9999))
 }
 
 /// Replaces NUL characters, which Postgres's `text` cannot hold.
-pub(crate) fn text(text: &str) -> String {
+pub(crate) fn replace_nul(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
 }
 
 /// Replaces escaped NUL characters, which Postgres's `jsonb` cannot hold.
-fn json(text: &str) -> String {
+fn replace_nul_in_json(text: &str) -> String {
     // Escaped backslashes are skipped, because a `u0000` that follows one is ordinary text.
     text.split(r"\\").map(|part| part.replace(r"\u0000", r"\ufffd")).collect::<Vec<_>>().join(r"\\")
 }
 
-/// The columns that name an event.
-pub(crate) fn id(id: EventId) -> (i64, i64, i64) {
+/// Converts an event id to the values of its three columns.
+pub(crate) fn id_columns(id: EventId) -> (i64, i64, i64) {
     (to_bigint(id.incarnation), to_bigint(id.index), i64::from(id.ordinal))
 }
 
-/// The event that the first three columns name; a gap row has the id of the first event after it.
+/// Reads an event id from the first three columns. A gap row has the id of the first event after the gap.
 ///
 /// # Errors
 /// The columns have a different type.
-pub(crate) fn event_id(row: &PgRow) -> Result<EventId, sqlx::Error> {
-    let ordinal = u32::try_from(unsigned(row, 2)?).unwrap_or(u32::MAX);
-    Ok(EventId { incarnation: unsigned(row, 0)?, index: unsigned(row, 1)?, ordinal })
+pub(crate) fn read_event_id(row: &PgRow) -> Result<EventId, sqlx::Error> {
+    let ordinal = u32::try_from(read_unsigned(row, 2)?).unwrap_or(u32::MAX);
+    Ok(EventId { incarnation: read_unsigned(row, 0)?, index: read_unsigned(row, 1)?, ordinal })
 }
 
-/// A link of the audit chain; none also for bytes that cannot be one.
+/// Reads a link of the audit chain. Returns `None` if the column is null or has the wrong length.
 ///
 /// # Errors
 /// The column has a different type.
-pub(crate) fn link(row: &PgRow, column: usize) -> Result<Option<Link>, sqlx::Error> {
+pub(crate) fn read_chain_hash(row: &PgRow, column: usize) -> Result<Option<Link>, sqlx::Error> {
     Ok(row.try_get::<Option<Vec<u8>>, _>(column)?.and_then(|bytes| bytes.try_into().ok()))
 }
 
-/// The value of an unsigned column.
+/// Reads a `bigint` column as an unsigned number. A negative value gives 0.
 ///
 /// # Errors
 /// The column has a different type.
-pub(crate) fn unsigned(row: &PgRow, column: usize) -> Result<u64, sqlx::Error> {
+pub(crate) fn read_unsigned(row: &PgRow, column: usize) -> Result<u64, sqlx::Error> {
     Ok(u64::try_from(row.try_get::<i64, _>(column)?).unwrap_or(0))
 }
 
@@ -372,8 +392,8 @@ mod tests {
     #[test]
     fn json_replaces_nul_characters_and_keeps_text_that_looks_like_their_escape() {
         for original in ["a\0b", r"\u0000", r"\\u0000", "\\\0", "\0\\u0000\0"] {
-            let stored = json(&serde_json::to_string(original).unwrap());
-            assert_eq!(serde_json::from_str::<String>(&stored).unwrap(), text(original));
+            let stored = replace_nul_in_json(&serde_json::to_string(original).unwrap());
+            assert_eq!(serde_json::from_str::<String>(&stored).unwrap(), replace_nul(original));
         }
     }
 }

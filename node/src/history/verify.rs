@@ -1,10 +1,12 @@
-//! Implements `stratavore audit verify`, which checks that no event was altered or removed. Each event has a
-//! *link*, a hash of itself and the previous link, and the links form the *audit chain*. This verifies the
-//! chain in this node's event log, and then in Postgres, where each row also has an HMAC.
+//! Implements `stratavore audit verify`, which checks that no event (a record of a change in the cluster) was altered or removed.
+//! Each event has a *link*: a hash of the event and of the previous event's link. The links form the *audit chain*. This module
+//! verifies the chain in two *sources*: first this node's event log, and then the copy in Postgres. There, each row also has an
+//! HMAC, which shows that this cluster wrote the row.
 //!
-//! An *incarnation* is the period between two restores. In Postgres, a *cursor* row names the last event of an
-//! incarnation, and a *gap* row records lost events. A position there is the triple (incarnation, log index,
-//! ordinal), and `(-1, -1, -1)` is before every row.
+//! Each restore of the cluster from a backup starts a new *incarnation*. In Postgres, each incarnation has a *cursor* row that
+//! names its last copied event, and a *gap* row records that events were lost. The *position* of a row is the triple
+//! (incarnation, Raft log index, ordinal), where the ordinal numbers the events of one log entry. `(-1, -1, -1)` is before every
+//! row.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -18,15 +20,15 @@ use tokio::sync::mpsc;
 
 use crate::api::error::ApiError;
 use crate::convert::id;
-use crate::history::chain::{Break, Chain};
+use crate::history::chain::{Break, ChainVerifier};
 use crate::history::cursor::{self, CursorRow};
 use crate::history::database::{self, Database, statement};
 use crate::history::error::HistoryError;
 use crate::history::row_hmac::{Gap, RowHmac};
 use crate::history::{History, schema, sql, store};
 
-/// Events checked between two progress reports.
-const PAGE: usize = 1_000;
+/// The number of events that are read at once. Progress is reported after each such page.
+const PAGE_SIZE: usize = 1_000;
 
 pub(crate) type VerifyResult = Result<v1::VerifyAuditResponse, ApiError>;
 
@@ -42,27 +44,27 @@ pub(crate) struct Verification {
 /// The progress in one source: the event log or Postgres.
 struct SourceProgress {
     source: &'static str,
-    chain: Chain,
+    chain: ChainVerifier,
     gaps: Vec<v1::AuditGap>,
-    /// The first place where the chain does not hold, if one was found.
+    /// The first place where the chain is broken, if one was found.
     broken: Option<Break>,
 }
 
 /// Why verification did not reach the end.
-enum Stop {
-    /// The caller has disconnected.
-    CallerGone,
+enum Aborted {
+    /// Nothing more is to be sent: the caller has disconnected, or has already been sent an error.
+    StreamEnded,
     HistoryError(HistoryError),
     Postgres(sqlx::Error),
 }
 
-impl From<HistoryError> for Stop {
+impl From<HistoryError> for Aborted {
     fn from(problem: HistoryError) -> Self {
         Self::HistoryError(problem)
     }
 }
 
-impl From<sqlx::Error> for Stop {
+impl From<sqlx::Error> for Aborted {
     fn from(error: sqlx::Error) -> Self {
         Self::Postgres(error)
     }
@@ -71,103 +73,124 @@ impl From<sqlx::Error> for Stop {
 impl Verification {
     /// Reports progress until both sources are done.
     pub(crate) async fn run(self) {
-        let log = self.verify_log().await;
-        // `is_projected` means that events are copied to Postgres.
-        if self.finish(log).await.is_ok() && self.history.is_projected() {
-            let postgres = self.verify_postgres().await;
-            drop(self.finish(postgres).await);
+        let log_result = self.verify_log().await;
+        if self.send_result(log_result).await.is_ok() && self.history.has_postgres() {
+            let postgres_result = self.verify_postgres().await;
+            drop(self.send_result(postgres_result).await);
         }
     }
 
     /// Sends the final result for a source. Any error means that no further source should be verified.
-    async fn finish(&self, result: Result<SourceProgress, Stop>) -> Result<(), Stop> {
+    async fn send_result(&self, result: Result<SourceProgress, Aborted>) -> Result<(), Aborted> {
         let problem = match result {
             Ok(progress) => {
-                let broken = progress.broken.as_ref().map(|found| self.describe_break(found));
+                let broken = progress.broken.as_ref().map(|chain_break| self.describe_break(chain_break));
                 return self
                     .send(Ok(v1::VerifyAuditResponse { finished: true, broken, ..progress.to_response() }))
                     .await;
             }
-            Err(Stop::CallerGone) => return Err(Stop::CallerGone),
-            Err(Stop::HistoryError(problem)) => problem,
-            Err(Stop::Postgres(error)) => database::explain(&error, &self.history.settings.postgresql),
+            Err(Aborted::StreamEnded) => return Err(Aborted::StreamEnded),
+            Err(Aborted::HistoryError(problem)) => problem,
+            Err(Aborted::Postgres(error)) => database::explain(&error, &self.history.settings.postgresql),
         };
-        let HistoryError { what, next, .. } = problem;
-        self.send(Err(ApiError::HistoryUnavailable { message: what, next })).await?;
-        Err(Stop::CallerGone)
+        let HistoryError { what: message, next: advice, .. } = problem;
+        self.send(Err(ApiError::HistoryUnavailable { message, next: advice })).await?;
+        Err(Aborted::StreamEnded)
     }
 
-    async fn send(&self, response: VerifyResult) -> Result<(), Stop> {
-        self.out.send(response).await.map_err(|_| Stop::CallerGone)
+    async fn send(&self, response: VerifyResult) -> Result<(), Aborted> {
+        self.out.send(response).await.map_err(|_| Aborted::StreamEnded)
     }
 
-    /// Verifies the log against the links in its events and those in the replicated state.
-    async fn verify_log(&self) -> Result<SourceProgress, Stop> {
+    /// Verifies the event log. The log is divided into *segments*, runs of consecutive events. The replicated state records the
+    /// link at the end of each segment, and the chain must match those links too.
+    async fn verify_log(&self) -> Result<SourceProgress, Aborted> {
         loop {
-            let segments = self.segments().await;
-            let old = segments.iter().take_while(|segment| segment.newest.0 < self.since_ms).count();
-            let progress = self.follow_log(&segments, old.min(segments.len().saturating_sub(1))).await?;
-            // Events that were trimmed during the check look like missing ones, so check again if the log's
-            // start has moved.
-            let oldest = self.raft.read(|state| state.segments().next().map(|segment| segment.first));
-            if progress.broken.is_none() || oldest == segments.first().map(|segment| segment.first) {
+            let segments = self.readable_segments().await;
+            // `newest` is the time of a segment's newest event.
+            let older_than_requested =
+                segments.iter().take_while(|segment| segment.newest.0 < self.since_ms).count();
+            // The newest segment is always verified.
+            let skipped = older_than_requested.min(segments.len().saturating_sub(1));
+            let progress = self.verify_segments(&segments, skipped).await?;
+            // Old events can be deleted from the log during the check, and then look like missing events. Therefore, repeat a
+            // failed check if the start of the log has moved.
+            let first_event_now =
+                self.raft.read(|state| state.segments().next().map(|segment| segment.first));
+            if progress.broken.is_none() || first_event_now == segments.first().map(|segment| segment.first) {
                 return Ok(progress);
             }
         }
     }
 
-    /// The log's segments. The state is updated before the events are on disk, so this waits until they can
-    /// be read.
-    async fn segments(&self) -> Vec<SegmentRecord> {
-        let (index, segments) = self.raft.read_at(|state| state.segments().copied().collect());
+    /// Returns the event log's segments. The replicated state lists a segment before its events are on disk, so this waits until
+    /// the events can be read.
+    async fn readable_segments(&self) -> Vec<SegmentRecord> {
+        let (index, segments) =
+            self.raft.read_with_applied_index(|state| state.segments().copied().collect());
         // This fails only when the node stops.
-        drop(self.raft.applied().wait_for(|applied| *applied >= index).await);
+        drop(self.raft.subscribe_to_applied_index().wait_for(|applied| *applied >= index).await);
         segments
     }
 
-    /// Verifies the events of `segments`, except those of the first `skipped` ones.
-    async fn follow_log(&self, segments: &[SegmentRecord], skipped: usize) -> Result<SourceProgress, Stop> {
-        let (before, segments) = segments.split_at(skipped);
+    /// Verifies the events of `segments`, except those of the first `skipped` segments.
+    async fn verify_segments(
+        &self,
+        segments: &[SegmentRecord],
+        skipped: usize,
+    ) -> Result<SourceProgress, Aborted> {
+        let (skipped_segments, segments) = segments.split_at(skipped);
+        // `chain.head` is the link of a segment's last event, and `chain.before` is the link that precedes its first event.
         let expected = segments.iter().map(|segment| (segment.last, segment.chain.map(|chain| chain.head)));
-        let link = segments.first().and_then(|segment| segment.chain).map(|chain| chain.before);
-        let mut progress = SourceProgress::new("event_log", Chain::after(link, expected));
-        let mut after = before.last().map(|segment| segment.last);
+        let preceding_link = segments.first().and_then(|segment| segment.chain).map(|chain| chain.before);
+        let mut progress =
+            SourceProgress::new("event_log", ChainVerifier::starting_after(preceding_link, expected));
+        let mut after = skipped_segments.last().map(|segment| segment.last);
         let upto = segments.last().map(|segment| segment.last);
         while after < upto {
-            let events = self.raft.events_after(after, PAGE).map_err(|error| {
+            let events = self.raft.events_after(after, PAGE_SIZE).map_err(|error| {
                 HistoryError::new(format!("the event log cannot be read: {error}"), "see this node's log")
             })?;
             let Some(last) = events.last() else { break };
             after = Some(last.id);
             for event in events.iter().filter(|event| Some(event.id) <= upto) {
-                if let Err(found) = progress.chain.event(event) {
-                    return Ok(SourceProgress { broken: Some(found), ..progress });
+                if let Err(chain_break) = progress.chain.verify_event(event) {
+                    return Ok(SourceProgress { broken: Some(chain_break), ..progress });
                 }
             }
             self.send(Ok(progress.to_response())).await?;
         }
-        Ok(progress.ended())
+        Ok(progress.finish())
     }
 
-    /// Verifies the rows against their HMACs, the chain, and the cursor.
-    async fn verify_postgres(&self) -> Result<SourceProgress, Stop> {
+    /// Verifies the rows in Postgres against their HMACs, the chain, and the links that the cursors record.
+    async fn verify_postgres(&self) -> Result<SourceProgress, Aborted> {
         let mut connection = Database::connect(&self.history.settings.postgresql).await?;
-        let cursors = store::cursors(&mut connection).await?;
-        let (Some(active), Some(mut after)) = (cursor::active(&cursors), self.start(&mut connection).await?)
+        let cursors = store::read_cursors(&mut connection).await?;
+        // The active cursor is that of the newest incarnation whose events no restore has undone.
+        let (Some(active_cursor), Some(mut after)) =
+            (cursor::active_row(&cursors), self.start_position(&mut connection).await?)
         else {
-            return Ok(SourceProgress::new("postgres", Chain::after(None, None)));
+            return Ok(SourceProgress::new("postgres", ChainVerifier::starting_after(None, None)));
         };
-        let (upto, row_hmac) = (active.at, self.raft.read(RowHmac::of));
-        // The chain must pass through the link that each cursor has recorded.
-        let known: BTreeMap<_, _> = cursors.iter().map(|row| (row.at, row.link)).collect();
-        let known = known.into_iter().filter(|(at, _)| store::id(*at) > after && *at <= upto && at.index > 0);
+        let (upto, row_hmac) = (active_cursor.last_event, self.raft.read(RowHmac::from_state));
+        // The chain must pass through the link that each cursor has recorded. No event has the log index 0, so a cursor with that
+        // index is left out.
+        let cursor_links: BTreeMap<_, _> = cursors.iter().map(|row| (row.last_event, row.link)).collect();
+        let cursor_links = cursor_links
+            .into_iter()
+            .filter(|(at, _)| store::id_columns(*at) > after && *at <= upto && at.index > 0);
         // A check that begins in the middle has to accept the link of its first event as it is.
-        let chain = if self.since_ms == 0 { Chain::after(None, known) } else { Chain::anywhere(known) };
+        let chain = if self.since_ms == 0 {
+            ChainVerifier::starting_after(None, cursor_links)
+        } else {
+            ChainVerifier::starting_anywhere(cursor_links)
+        };
         let mut progress = SourceProgress::new("postgres", chain);
         loop {
-            let rows = page(&mut connection, after, upto).await?;
+            let rows = read_page(&mut connection, after, upto).await?;
             let Some(last) = rows.last() else {
-                let mut progress = progress.ended();
+                let mut progress = progress.finish();
                 if progress.broken.is_none() {
                     progress.broken = self.verify_displaced(&mut connection, &row_hmac).await?;
                 }
@@ -175,20 +198,22 @@ impl Verification {
             };
             after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
             for row in &rows {
-                let row = StoredRow::of(row)?;
+                let row = StoredRow::parse(row)?;
                 if progress.chain.starts_new_incarnation(row.id) {
-                    progress.chain.allow_predecessors(links_before(&mut connection, &cursors, row.id).await?);
+                    progress.chain.allow_predecessors(
+                        possible_predecessor_links(&mut connection, &cursors, row.id).await?,
+                    );
                 }
-                if let Err(found) = progress.check_row(&row, &row_hmac) {
-                    return Ok(SourceProgress { broken: Some(found), ..progress });
+                if let Err(chain_break) = progress.check_row(&row, &row_hmac) {
+                    return Ok(SourceProgress { broken: Some(chain_break), ..progress });
                 }
             }
             self.send(Ok(progress.to_response())).await?;
         }
     }
 
-    /// Checks the HMACs of `displaced_events`: events that a restore has undone, but that queries still list.
-    /// They form no single chain.
+    /// Checks the table `displaced_events`. It holds events that a restore has undone, but that history queries still list. These
+    /// events do not form one chain, so only their HMACs can be checked.
     async fn verify_displaced(
         &self,
         connection: &mut Database,
@@ -198,79 +223,90 @@ impl Verification {
             return Ok(None);
         }
         let sql = sql::EVENT_ROWS.replace("FROM events", "FROM displaced_events");
+        // `WITH TIES` keeps rows with the same position on one page, so that the next page skips none of them.
         let sql = sql.replace("LIMIT $7", "FETCH FIRST $7 ROWS WITH TIES");
         let mut after = (-1, -1, -1);
         loop {
-            let rows = connection.rows(between(sql.clone(), after, super::fork::end_of(u64::MAX))).await?;
+            // The upper bound is the highest possible id, so it excludes no row.
+            let rows = connection
+                .fetch_rows(page_query(sql.clone(), after, super::fork::id_after_incarnation(u64::MAX)))
+                .await?;
             let Some(last) = rows.last() else { return Ok(None) };
             after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
             for row in &rows {
-                let StoredRow { id, content, hmac } = StoredRow::of(row)?;
+                let StoredRow { id, content, hmac } = StoredRow::parse(row)?;
                 let hmac = hmac.unwrap_or_default();
                 let is_authentic = match content {
                     Content::Event(event) => row_hmac.verify_event(&event, &hmac),
                     Content::Gap(gap) => row_hmac.verify_gap(&gap, &hmac),
-                    Content::Other => false,
+                    Content::Invalid => false,
                 };
                 // Column 3 is the row's time.
-                if !is_authentic && store::unsigned(row, 3)? >= self.since_ms {
+                if !is_authentic && store::read_unsigned(row, 3)? >= self.since_ms {
                     return Ok(Some(Break::Altered(id)));
                 }
             }
         }
     }
 
-    /// The position before the first requested row; none when there is no such row.
-    async fn start(&self, connection: &mut Database) -> Result<Option<(i64, i64, i64)>, sqlx::Error> {
+    /// Returns the position just before the first row at or after `since_ms`, or `None` if there is no such row.
+    async fn start_position(
+        &self,
+        connection: &mut Database,
+    ) -> Result<Option<(i64, i64, i64)>, sqlx::Error> {
         if self.since_ms == 0 {
             return Ok(Some((-1, -1, -1)));
         }
-        let row =
-            connection.rows(statement(sql::FIRST_SINCE).bind(store::to_millis(self.since_ms))).await?.pop();
+        let row = connection
+            .fetch_rows(statement(sql::FIRST_EVENT_SINCE).bind(store::to_bigint_millis(self.since_ms)))
+            .await?
+            .pop();
         row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get::<i64, _>(2)? - 1))).transpose()
     }
 
     /// Describes a break for the caller. If an event is missing in Postgres, the event log can often still
-    /// name it.
-    fn describe_break(&self, found: &Break) -> v1::AuditBreak {
-        let (at, what) = match *found {
-            Break::Altered(at) => (at, "it is not as it was written".to_owned()),
-            Break::Missing { after, before } => {
-                let next =
+    /// supply its id.
+    fn describe_break(&self, chain_break: &Break) -> v1::AuditBreak {
+        let (at, what) = match *chain_break {
+            Break::Altered(at) => (at, "the event was altered".to_owned()),
+            // The chain is intact up to the event `after`, and does not continue to the later event `before`.
+            Break::Between { after, before } => {
+                let next_in_log =
                     self.raft.events_after(after, 1).ok().and_then(|events| events.first().map(|e| e.id));
-                match (next.filter(|next| *next < before), after) {
-                    (Some(missing), _) => (missing, "it is missing".to_owned()),
+                match (next_in_log.filter(|next| *next < before), after) {
+                    (Some(missing), _) => (missing, "the event is missing".to_owned()),
                     (None, Some(after)) => (
                         before,
                         format!(
-                            "it does not follow {after}: one of them was altered, or what was between them is missing"
+                            "the event does not follow {after}: one of the two was altered, or events between them are missing"
                         ),
                     ),
-                    (None, None) => (before, "what was before it is missing".to_owned()),
+                    (None, None) => (before, "the events before this one are missing".to_owned()),
                 }
             }
         };
-        v1::AuditBreak { at: Some(id::event_id(at)), what }
+        v1::AuditBreak { at: Some(id::event_id_to_proto(at)), what }
     }
 }
 
 impl SourceProgress {
-    const fn new(source: &'static str, chain: Chain) -> Self {
+    const fn new(source: &'static str, chain: ChainVerifier) -> Self {
         Self { source, chain, gaps: Vec::new(), broken: None }
     }
 
     /// Finishes the check after the last event.
-    fn ended(self) -> Self {
-        Self { broken: self.chain.end().err(), ..self }
+    fn finish(self) -> Self {
+        Self { broken: self.chain.finish().err(), ..self }
     }
 
     fn to_response(&self) -> v1::VerifyAuditResponse {
         v1::VerifyAuditResponse {
             source: self.source.to_owned(),
-            events: self.chain.events,
-            uncovered: self.chain.uncovered,
-            first: self.chain.first.map(id::event_id),
-            upto: self.chain.last.map(id::event_id),
+            events: self.chain.verified_count,
+            // The number of events that have no link, because they were written before the audit chain was introduced.
+            uncovered: self.chain.unlinked_count,
+            first: self.chain.first.map(id::event_id_to_proto),
+            upto: self.chain.last.map(id::event_id_to_proto),
             gaps: self.gaps.clone(),
             broken: None,
             finished: false,
@@ -278,6 +314,8 @@ impl SourceProgress {
     }
 
     fn check_row(&mut self, row: &StoredRow, row_hmac: &RowHmac) -> Result<(), Break> {
+        // The HMAC is not checked for a row without a link, which is older than the audit chain. `self.chain` refuses such a row
+        // if an earlier row had a link.
         let hmac = row.hmac.as_deref().unwrap_or_default();
         match &row.content {
             Content::Gap(gap) => {
@@ -285,18 +323,18 @@ impl SourceProgress {
                     return Err(Break::Altered(row.id));
                 }
                 let reason = gap.reason.clone();
-                self.gaps.push(v1::AuditGap { before: Some(id::event_id(row.id)), reason });
-                self.chain.gap(row.id, gap.link)
+                self.gaps.push(v1::AuditGap { before: Some(id::event_id_to_proto(row.id)), reason });
+                self.chain.skip_gap(row.id, gap.link)
             }
             Content::Event(event) if event.link.is_none() || row_hmac.verify_event(event, hmac) => {
-                self.chain.event(event)
+                self.chain.verify_event(event)
             }
-            Content::Event(_) | Content::Other => Err(Break::Altered(row.id)),
+            Content::Event(_) | Content::Invalid => Err(Break::Altered(row.id)),
         }
     }
 }
 
-/// A row of `events`.
+/// A row of the table `events` or `displaced_events`.
 struct StoredRow {
     id: EventId,
     content: Content,
@@ -307,26 +345,32 @@ enum Content {
     Event(Box<RecordedEvent>),
     Gap(Gap),
     /// A row that this cluster cannot have written.
-    Other,
+    Invalid,
 }
 
 impl StoredRow {
-    fn of(row: &PgRow) -> Result<Self, sqlx::Error> {
+    fn parse(row: &PgRow) -> Result<Self, sqlx::Error> {
         // The columns are those of `sql::EVENT_ROWS`: 2 is the ordinal, 3 the time, 11 the reason, 15 the link and 16 the HMAC.
-        let (id, hmac) = (store::event_id(row)?, row.try_get(16)?);
+        let (id, hmac) = (store::read_event_id(row)?, row.try_get(16)?);
+        // A gap row has a negative ordinal.
         let is_gap = row.try_get::<i64, _>(2)? < 0;
         let content = if is_gap {
-            let at = Millis(store::unsigned(row, 3)?);
-            Content::Gap(Gap { before: id, at, reason: row.try_get(11)?, link: store::link(row, 15)? })
+            let at = Millis(store::read_unsigned(row, 3)?);
+            Content::Gap(Gap {
+                next_event: id,
+                at,
+                reason: row.try_get(11)?,
+                link: store::read_chain_hash(row, 15)?,
+            })
         } else {
-            event_of(row, id)?.map_or(Content::Other, |event| Content::Event(Box::new(event)))
+            parse_event(row, id)?.map_or(Content::Invalid, |event| Content::Event(Box::new(event)))
         };
         Ok(Self { id, content, hmac })
     }
 }
 
 /// Parses a row with the columns of `sql::EVENT_ROWS`. Returns `None` if a column has a value that no event can have.
-pub(crate) fn event_of(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>, sqlx::Error> {
+pub(crate) fn parse_event(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>, sqlx::Error> {
     let text = |column: usize| row.try_get::<Option<String>, _>(column);
     let audit = match (text(12)?, text(13)?, text(14)?) {
         (Some(verb), Some(arguments), Some(outcome)) => {
@@ -335,13 +379,18 @@ pub(crate) fn event_of(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>
         (None, None, None) => None,
         _ => return Ok(None),
     };
-    let (Ok(kind), Ok(actor)) = (parsed(text(4)?), parsed(text(5)?)) else { return Ok(None) };
-    let (Ok(project), Ok(runner), Ok(epoch)) = (parsed(text(6)?), parsed(text(7)?), parsed(text(8)?)) else {
+    let (Ok(kind), Ok(actor)) = (parse_optional(text(4)?), parse_optional(text(5)?)) else { return Ok(None) };
+    let (Ok(project), Ok(runner), Ok(epoch)) =
+        (parse_optional(text(6)?), parse_optional(text(7)?), parse_optional(text(8)?))
+    else {
         return Ok(None);
     };
-    let (Ok(host), Ok(host_name)) = (parsed(text(9)?), parsed(text(10)?)) else { return Ok(None) };
+    let (Ok(host), Ok(host_name)) = (parse_optional(text(9)?), parse_optional(text(10)?)) else {
+        return Ok(None);
+    };
     let (Some(kind), Some(actor)) = (kind, actor) else { return Ok(None) };
-    let (at, reason, link) = (Millis(store::unsigned(row, 3)?), row.try_get(11)?, store::link(row, 15)?);
+    let (at, reason, link) =
+        (Millis(store::read_unsigned(row, 3)?), row.try_get(11)?, store::read_chain_hash(row, 15)?);
     Ok(Some(RecordedEvent {
         id,
         at,
@@ -358,21 +407,21 @@ pub(crate) fn event_of(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>
     }))
 }
 
-fn parsed<T: FromStr>(text: Option<String>) -> Result<Option<T>, T::Err> {
+fn parse_optional<T: FromStr>(text: Option<String>) -> Result<Option<T>, T::Err> {
     text.map(|text| text.parse()).transpose()
 }
 
-/// The next rows of `events` between two ids.
-pub(crate) async fn page(
+/// Reads up to `PAGE_SIZE` rows of the table `events`, from just after the position `after` up to and including the event `upto`.
+pub(crate) async fn read_page(
     connection: &mut Database,
     after: (i64, i64, i64),
     upto: EventId,
 ) -> Result<Vec<PgRow>, sqlx::Error> {
-    connection.rows(between(sql::EVENT_ROWS.to_owned(), after, upto)).await
+    connection.fetch_rows(page_query(sql::EVENT_ROWS.to_owned(), after, upto)).await
 }
 
-fn between(sql: String, after: (i64, i64, i64), upto: EventId) -> database::Statement {
-    let upto = store::id(upto);
+fn page_query(sql: String, after: (i64, i64, i64), upto: EventId) -> database::Statement {
+    let upto = store::id_columns(upto);
     statement(sqlx::AssertSqlSafe(sql))
         .bind(after.0)
         .bind(after.1)
@@ -380,13 +429,18 @@ fn between(sql: String, after: (i64, i64, i64), upto: EventId) -> database::Stat
         .bind(upto.0)
         .bind(upto.1)
         .bind(upto.2)
-        .bind(PAGE as i64)
+        .bind(PAGE_SIZE as i64)
 }
 
-/// The links from which `id`, the first event of an incarnation, may continue. Each older incarnation offers
-/// its newest links at two points: just before the index of `id`, and where a restore abandoned that
-/// incarnation. The two points differ if another backup was restored later.
-async fn links_before(
+/// Returns the links that can precede `id`, the first event of an incarnation. That event follows the last event of the restored
+/// backup, but it is not known exactly which row that is. Every older incarnation is therefore searched at two log indexes. The
+/// links of the last few events at or before each index are candidates. The indexes are:
+///
+/// - The index just before that of `id`.
+/// - The `abandoned_after` of the older incarnation's cursor. A restore has undone that incarnation's events after this index.
+///
+/// The two indexes differ if another backup was restored later, because each restore sets `abandoned_after` anew.
+async fn possible_predecessor_links(
     connection: &mut Database,
     cursors: &[CursorRow],
     id: EventId,
@@ -394,11 +448,11 @@ async fn links_before(
     let mut links = Vec::new();
     for older in cursors.iter().filter(|row| row.incarnation < id.incarnation) {
         for upto in [older.abandoned_after, id.index.checked_sub(1)].into_iter().flatten() {
-            let newest = statement(sql::LINKS_UPTO)
+            let query = statement(sql::NEWEST_LINKS_OF_INCARNATION)
                 .bind(store::to_bigint(older.incarnation))
                 .bind(store::to_bigint(upto));
-            for row in connection.rows(newest).await? {
-                links.extend(store::link(&row, 0)?);
+            for row in connection.fetch_rows(query).await? {
+                links.extend(store::read_chain_hash(&row, 0)?);
             }
         }
     }

@@ -1,6 +1,9 @@
-//! Tells each agent that is connected to this node which runners its host should run, based on this node's
-//! applied Raft state (rule P16 in docs/protocol.md). A new connection, or *link*, first gets the host's
-//! *full set* of runners. After that it gets only changes, and the full set again periodically.
+//! The *dispatcher* tells each host agent that is connected to this node which runners its host should run,
+//! based on this node's applied Raft state (rule P16 in docs/protocol.md). A *host agent* is the daemon on a
+//! host, and a *runner* is a command that the cluster runs.
+//!
+//! A new connection, or *link*, first gets the host's *full set* of runners. After that it gets only changes,
+//! and the full set again periodically. Both are sent as one or more messages called *frames*.
 //!
 //! One task does all the sending, so an agent receives frames in the order of their Raft indexes, and a frame
 //! with index N includes every change for its host up to N.
@@ -19,35 +22,37 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use crate::hosts::sent_state::{ChangedRunners, NewConnection, SentState};
-use crate::hosts::welcome::Periods;
+use crate::hosts::welcome::MessageIntervals;
 use crate::link::hub::LinkHandle;
 
-/// The most connect and disconnect notices that may be queued. The dispatcher handles each in microseconds.
-const REQUEST_QUEUE: usize = 256;
+/// The capacity of the queue of connect and disconnect requests. The dispatcher handles each in microseconds.
+const REQUEST_QUEUE_CAPACITY: usize = 256;
 
 /// The agents are split into this many groups, which get their periodic full set at different times. Sending
-/// to thousands at once, and handling their answers, would delay lease renewals and launches.
+/// to thousands at once, and handling their answers, would delay the starts of runners, and the lease
+/// renewals by which hosts show that they are alive.
 const RESYNC_GROUPS: u32 = 32;
 
-/// How often a node that is out of contact with the leader checks whether it may send updates again.
+/// How often a node that is out of contact with the leader checks whether its state is current again.
 const STALE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A new link whose first message, the hello, has been committed.
-pub(crate) struct Connected {
+/// A new link. The cluster has committed the contents of its *hello*, the first message from the agent.
+pub(crate) struct NewLink {
     pub(crate) link: LinkHandle,
     /// Identifies the period for which the cluster has admitted the host.
     pub(crate) host_epoch: Epoch,
-    /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
-    /// them.
+    /// The runners that the hello listed, each with its *epoch*, which identifies one start of the runner. The
+    /// agent already knows these starts, so the first full set omits the details that are needed to start them.
     pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
-    /// The runner reports in the hello that are now committed.
-    pub(crate) acknowledged: Vec<ObservedKey>,
+    /// The hello also reports the state of each runner. These are the reports that are now committed, and that the
+    /// dispatcher acknowledges to the agent.
+    pub(crate) committed_reports: Vec<ObservedKey>,
 }
 
 enum Request {
     /// `welcomed` is signalled once the link's first frames are queued.
-    Connected { connected: Connected, welcomed: oneshot::Sender<()> },
-    /// `serial` tells the closed link from a newer one of the same host.
+    Connected { connected: NewLink, welcomed: oneshot::Sender<()> },
+    /// `serial` is a unique number that distinguishes the closed link from a newer link of the same host.
     Disconnected { host: HostId, serial: u64 },
 }
 
@@ -58,50 +63,51 @@ pub(crate) struct DispatchHandle {
 }
 
 impl DispatchHandle {
-    /// Registers a link. Returns once its `Welcome` message is queued, so that anything the caller sends
-    /// comes after it.
-    pub(crate) async fn connected(&self, connected: Connected) {
+    /// Registers a link. Returns once `Welcome`, the node's answer to the hello, is queued, so that anything
+    /// the caller sends comes after it.
+    pub(crate) async fn register_link(&self, connected: NewLink) {
         let (welcomed, done) = oneshot::channel();
         if self.requests.send(Request::Connected { connected, welcomed }).await.is_ok() {
-            // An error means that the dispatcher stopped, and the link with it.
+            // An error means that the dispatcher has stopped, which also ends the link.
             done.await.ok();
         }
     }
 
-    pub(crate) async fn disconnected(&self, link: &LinkHandle) {
-        let gone = Request::Disconnected { host: link.host(), serial: link.serial() };
-        self.requests.send(gone).await.ok();
+    pub(crate) async fn unregister_link(&self, link: &LinkHandle) {
+        let request = Request::Disconnected { host: link.host(), serial: link.serial() };
+        self.requests.send(request).await.ok();
     }
 }
 
 /// The dispatcher of one node.
-pub(crate) struct Dispatch {
+pub(crate) struct Dispatcher {
     raft: Handle,
-    /// The intervals of the protocol with agents. `resync` is the one between two full sets.
-    periods: Periods,
+    /// The time intervals that the node and its agents use. `resync` is the time between two periodic full sets.
+    periods: MessageIntervals,
     requests: mpsc::Receiver<Request>,
     /// Remembers what each agent has been sent, and builds the next frames from that.
     sent_state: SentState,
     links: BTreeMap<HostId, LinkHandle>,
-    /// Whether updates were withheld because this node's state may be outdated (rule P17). If so, every agent
-    /// needs its full set.
-    stale: bool,
+    /// Whether every agent needs its full set. That is so if changes were missed, or were withheld because this
+    /// node's state might be outdated (rule P17).
+    needs_full_resync: bool,
     /// The group of agents that most recently got its periodic full set.
-    group: u32,
+    last_group: u32,
 }
 
-impl Dispatch {
+impl Dispatcher {
     /// Creates a dispatcher without links, and its handle.
-    pub(crate) fn new(raft: Handle, periods: Periods) -> (Self, DispatchHandle) {
-        let (sender, requests) = mpsc::channel(REQUEST_QUEUE);
+    pub(crate) fn new(raft: Handle, periods: MessageIntervals) -> (Self, DispatchHandle) {
+        let (sender, requests) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let (sent_state, links) = (SentState::default(), BTreeMap::new());
-        let dispatch = Self { raft, periods, requests, sent_state, links, stale: false, group: 0 };
-        (dispatch, DispatchHandle { requests: sender })
+        let dispatcher =
+            Self { raft, periods, requests, sent_state, links, needs_full_resync: false, last_group: 0 };
+        (dispatcher, DispatchHandle { requests: sender })
     }
 
-    /// Runs until cancelled, or until raft stops.
+    /// Runs until cancelled, or until Raft stops.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), Infallible> {
-        let mut changes = self.raft.changes();
+        let mut changes = self.raft.subscribe_to_changes();
         let mut resync = tokio::time::interval(self.periods.resync / RESYNC_GROUPS);
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -114,7 +120,7 @@ impl Dispatch {
                     Err(RecvError::Closed) => return Ok(()),
                 },
                 _ = resync.tick() => self.resync_next_group(),
-                () = tokio::time::sleep(STALE_CHECK_INTERVAL), if self.stale => self.resync_all(),
+                () = tokio::time::sleep(STALE_CHECK_INTERVAL), if self.needs_full_resync => self.resync_all(),
             }
         }
     }
@@ -126,7 +132,7 @@ impl Dispatch {
                 welcomed.send(()).ok();
             }
             Request::Disconnected { host, serial } => {
-                if self.sent_state.leave(host, serial) {
+                if self.sent_state.remove_if_current(host, serial) {
                     self.links.remove(&host);
                 }
             }
@@ -134,87 +140,90 @@ impl Dispatch {
     }
 
     /// Sends the first frames of a new link.
-    fn welcome(&mut self, connected: Connected) {
-        let Connected { link, host_epoch, known_starts, acknowledged } = connected;
+    fn welcome(&mut self, connected: NewLink) {
+        let NewLink { link, host_epoch, known_starts, committed_reports: acknowledged } = connected;
         let (host, serial) = (link.host(), link.serial());
-        let arrival = NewConnection { host, serial, host_epoch, known_starts, acknowledged };
+        let connection = NewConnection { host, serial, host_epoch, known_starts, acknowledged };
         let (sent_state, periods) = (&mut self.sent_state, self.periods);
-        let messages =
-            self.raft.read_with_index(|state, index| sent_state.welcome(state, index, arrival, periods));
+        let messages = self.raft.read_passing_applied_index(|state, index| {
+            sent_state.register_connection(state, index, connection, periods)
+        });
         messages.into_iter().for_each(|message| link.send(message));
         self.links.insert(host, link);
     }
 
     /// Handles the applied batch `first` and all batches queued behind it.
     fn on_applied(&mut self, first: Arc<AppliedBatch>, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
-        let mut touched = ChangedRunners::default();
-        add_batch(&mut touched, &first);
+        let mut changed_runners = ChangedRunners::default();
+        add_batch(&mut changed_runners, &first);
         loop {
             match changes.try_recv() {
-                Ok(batch) => add_batch(&mut touched, &batch),
+                Ok(batch) => add_batch(&mut changed_runners, &batch),
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-                Err(TryRecvError::Lagged(_)) => touched.jumped = true,
+                Err(TryRecvError::Lagged(_)) => changed_runners.is_incomplete = true,
             }
         }
-        // `jumped` means that individual changes are unknown. `is_fresh` means that the state was recently confirmed as current.
-        if touched.jumped || self.stale || !self.raft.is_fresh() {
+        // `is_fresh` says whether this node has recently confirmed that its state is current.
+        if changed_runners.is_incomplete || self.needs_full_resync || !self.raft.is_fresh() {
             self.resync_all();
         } else {
-            self.send_changes(&touched);
+            self.send_changes(&changed_runners);
         }
     }
 
     /// Sends each host what changed for it.
-    fn send_changes(&mut self, touched: &ChangedRunners) {
+    fn send_changes(&mut self, changed_runners: &ChangedRunners) {
         let sent_state = &mut self.sent_state;
-        for (host, frames) in self.raft.read(|state| sent_state.delta(state, touched)) {
-            self.send_all(host, frames);
+        for (host, frames) in self.raft.read(|state| sent_state.delta_frames(state, changed_runners)) {
+            self.send_frames(host, frames);
         }
     }
 
     /// Sends the full set to every agent. This is needed when individual changes are unknown, for example
     /// after a Raft snapshot was installed.
     fn resync_all(&mut self) {
-        self.stale = true;
+        self.needs_full_resync = true;
         self.send_full_sets(|_| true);
     }
 
     /// Sends the periodic full set to the next group of agents.
     fn resync_next_group(&mut self) {
-        self.group = (self.group + 1) % RESYNC_GROUPS;
-        let group = u64::from(self.group);
+        self.last_group = (self.last_group + 1) % RESYNC_GROUPS;
+        let group = u64::from(self.last_group);
         self.send_full_sets(|link| link.serial() % u64::from(RESYNC_GROUPS) == group);
     }
 
     fn send_full_sets(&mut self, is_due: impl Fn(&LinkHandle) -> bool) {
-        // If updates were withheld, every agent gets its full set as soon as the state is current again.
-        let send_to_all = std::mem::replace(&mut self.stale, !self.raft.is_fresh());
-        if self.stale {
+        // While this node's state might be outdated, send nothing. Once it is current again, every agent gets its full set.
+        let is_stale = !self.raft.is_fresh();
+        let send_to_all = std::mem::replace(&mut self.needs_full_resync, is_stale);
+        if is_stale {
             return;
         }
         let due = self.links.iter().filter(|(_, link)| send_to_all || is_due(link));
         let hosts: Vec<HostId> = due.map(|(host, _)| *host).collect();
         for host in hosts {
             let sent_state = &mut self.sent_state;
-            let frames = self.raft.read_with_index(|state, index| {
+            let frames = self.raft.read_passing_applied_index(|state, index| {
                 if send_to_all {
-                    sent_state.full(state, index, host)
+                    sent_state.full_set_frames(state, index, host)
                 } else {
-                    sent_state.periodic(state, index, host)
+                    // This is the full set too, but a host without runners is skipped most of the time.
+                    sent_state.periodic_frames(state, index, host)
                 }
             });
-            self.send_all(host, frames);
+            self.send_frames(host, frames);
         }
     }
 
-    fn send_all(&self, host: HostId, frames: Vec<v1::Desired>) {
+    fn send_frames(&self, host: HostId, frames: Vec<v1::Desired>) {
         let Some(link) = self.links.get(&host) else { return };
         frames.into_iter().for_each(|desired| link.send(node_message::Message::Desired(desired)));
     }
 }
 
-fn add_batch(touched: &mut ChangedRunners, batch: &AppliedBatch) {
-    touched.index = touched.index.max(batch.index);
-    touched.runners.extend(batch.runners.iter().copied());
-    touched.jumped |= batch.state_replaced;
+fn add_batch(changed_runners: &mut ChangedRunners, batch: &AppliedBatch) {
+    changed_runners.index = changed_runners.index.max(batch.index);
+    changed_runners.runners.extend(batch.runners.iter().copied());
+    changed_runners.is_incomplete |= batch.state_replaced;
 }

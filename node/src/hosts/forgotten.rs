@@ -1,7 +1,7 @@
-//! Handles *forgotten* hosts: hosts that joined after the backup from which the cluster was restored. Such a
-//! host has a valid certificate, but the restored state does not know it, and it may still run runners. The
-//! node refuses its connection and records it in the replicated state, so that the leader does not start
-//! those runners a second time elsewhere (rule P30 in docs/protocol.md).
+//! Handles *forgotten* hosts. When a cluster is restored from a backup, it forgets the hosts that joined after the backup was
+//! taken. Such a host has a valid certificate, and runners (commands that the cluster started) might still be running on it. This
+//! node refuses the host's connection, but records the host in the replicated state, so that the leader does not start those
+//! runners a second time elsewhere (rule P30 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use stratavore_model::command::NoteForgotten;
-use stratavore_model::{Actor, Command, Entry, FORGOTTEN_MAX, HostId, NodeId, Reply, SpkiHash};
+use stratavore_model::{Actor, Command, Entry, FORGOTTEN_HOSTS_MAX, HostId, NodeId, Reply, SpkiHash};
 use stratavore_raft::Handle;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -30,26 +30,27 @@ pub(crate) struct ForgottenHosts {
 }
 
 impl ForgottenHosts {
-    /// Queues a refused host for recording, if it is a forgotten one. Called during the TLS handshake. A host
-    /// that is already recorded retries every few seconds, and costs only a lookup in memory.
-    pub(crate) fn refused(&self, raft: &Handle, host: HostId, spki: SpkiHash) {
-        // `has_forgotten` is true only while the host is unknown and there is room to record it.
-        if !raft.read(|state| state.has_forgotten(host, &spki)) {
+    /// Queues a refused host for recording, if it is a forgotten host. This is called during the TLS handshake. A host keeps
+    /// reconnecting every few seconds after it is recorded; each such call only does a lookup in memory.
+    pub(crate) fn queue_if_forgotten(&self, raft: &Handle, host: HostId, spki: SpkiHash) {
+        // `should_record_as_forgotten` is false once the host is recorded, and also when the limit on recorded hosts is reached.
+        if !raft.read(|state| state.should_record_as_forgotten(host, &spki)) {
             return;
         }
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        if refused.len() < FORGOTTEN_MAX {
+        if refused.len() < FORGOTTEN_HOSTS_MAX {
             refused.insert(host, spki);
             self.added.notify_one();
         }
     }
 
-    fn take(&self) -> BTreeMap<HostId, SpkiHash> {
+    fn take_queued(&self) -> BTreeMap<HostId, SpkiHash> {
         std::mem::take(&mut self.refused.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// Records the queued hosts in the replicated state, until `stop` is cancelled.
+/// Records the queued hosts in the replicated state, until `stop` is cancelled. The queue is in `registry`, which looks up the
+/// keys of peers during TLS handshakes.
 pub(crate) async fn run(
     registry: Arc<Registry>,
     raft: Handle,
@@ -59,18 +60,17 @@ pub(crate) async fn run(
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            () = record_refused_hosts(registry.forgotten(), &raft, node) => {}
+            () = record_refused_hosts(registry.forgotten_hosts(), &raft, node) => {}
         }
     }
 }
 
-/// Waits for refused hosts and records them. It retries failures itself instead of waiting for the host's
-/// next connection, because after a restore the leader waits only a short time for such hosts before it places
-/// runners (`FORGOTTEN_HOSTS_WAIT`).
+/// Waits for refused hosts and records them. A failed attempt is retried here, because the host's next connection might come
+/// too late: after a restore, the leader waits only for `FORGOTTEN_HOSTS_WAIT` before it assigns runners to hosts.
 async fn record_refused_hosts(forgotten: &ForgottenHosts, raft: &Handle, node: NodeId) {
     forgotten.added.notified().await;
-    for (host, spki) in forgotten.take() {
-        while raft.read(|state| state.has_forgotten(host, &spki))
+    for (host, spki) in forgotten.take_queued() {
+        while raft.read(|state| state.should_record_as_forgotten(host, &spki))
             && !record_host(raft, node, host, spki).await
         {
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -78,14 +78,15 @@ async fn record_refused_hosts(forgotten: &ForgottenHosts, raft: &Handle, node: N
     }
 }
 
-/// Proposes the record of one host. Returns false if the proposal must be retried.
+/// Proposes the Raft entry that records one host. Returns false if the proposal must be retried.
 async fn record_host(raft: &Handle, node: NodeId, host: HostId, spki: SpkiHash) -> bool {
     let command = Command::NoteForgotten(NoteForgotten { host, spki });
     let entry = Entry { actor: Actor::Node(node), request_id: None, at: id::now(), term: None, command };
     match raft.propose(entry).await {
         Ok(applied) => {
+            // The reply is `Host` only if this entry recorded the host. Another node might have done so first.
             if matches!(applied.reply, Reply::Host(_)) {
-                tracing::warn!(%host, "this host joined after the restored backup was taken: it is refused, and runners that may be on it are not placed elsewhere");
+                tracing::warn!(%host, "this host joined after the restored backup was taken; its connection is refused, and runners that might still be running on it are not started elsewhere");
             }
             true
         }

@@ -1,5 +1,8 @@
-//! Tells the agents that are connected to this node which runners to run, and records hosts that a restored
-//! cluster does not know.
+//! Serves the host agents that are connected to this node. A host agent is the daemon on a host, and this module tells it which
+//! commands to run.
+//!
+//! A cluster that is restored from a backup no longer knows the hosts that joined after the backup was taken. When such a
+//! *forgotten* host connects, this module records it, because commands might still be running on it.
 
 pub(crate) mod dispatch;
 pub(crate) mod forgotten;

@@ -1,39 +1,43 @@
-//! Builds the messages that a node sends to an agent: the `Welcome` that opens a connection, and the
-//! `Desired` frames. These list the runners that the host should run, stop or remove, one *line* per runner.
-//! A list that is too large for one frame is split over several.
+//! Builds the messages that a node sends to a *host agent*, the daemon that runs commands on a host. Each such command is a
+//! *runner*.
+//!
+//! The `Welcome` message opens a connection. `Desired` frames list the runners that the host should run, stop or remove. The
+//! entry for one runner is called a *line*. A list that is too large for one frame is split over several.
 
 use std::time::Duration;
 
 use prost::Message;
 use sha2::{Digest, Sha256};
-use stratavore_model::query::{DesiredRunner, DesiredWant};
+use stratavore_model::query::{DesiredRunner, RequiredHostAction};
 use stratavore_model::{Epoch, HostId, State};
 use stratavore_proto::v1;
 use stratavore_proto::{AGENT_PROTOCOL_MAX, frame};
 
 use crate::convert::{id, runner};
 
-/// The most bytes that the lines of one frame may take together. The rest of the frame is left for the
+/// The most bytes that the lines of one frame can take together. The rest of the frame is left for the
 /// enclosing message and the length prefixes.
 const LINES_BYTES_MAX: usize = frame::FRAME_BYTES_MAX - 64 * 1024;
 
-/// The intervals of the periodic messages between agents and nodes.
+/// The intervals of the periodic messages between host agents and nodes.
 #[derive(Debug, Clone, Copy)]
-pub struct Periods {
-    /// How often node and agent send each other their full list of runners.
+pub struct MessageIntervals {
+    /// How often a node and an agent send each other their full lists of runners.
     pub resync: Duration,
-    /// How often an agent reports its host's load. The report does not count as a sign of life.
+    /// How often an agent reports its host's load. Separate messages show that the host is alive, so this interval does not
+    /// affect failure detection.
     pub load_report: Duration,
 }
 
-fn millis(period: Duration) -> u64 {
+fn to_millis(period: Duration) -> u64 {
     u64::try_from(period.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Builds the line for one runner. `with_start` adds the start request, which is needed only if the agent
-/// does not have it yet. An epoch is a position in the Raft log: `wanted.epoch` identifies one start of the
-/// runner, and `host_epoch` the period for which the cluster has admitted the host.
-pub(crate) fn line(
+/// Builds the line for one runner. `with_start` adds the start request, which is needed only if the agent does not have it yet.
+///
+/// An `Epoch` identifies a decision by its position in the Raft log. `wanted.epoch` identifies this start of the runner, and
+/// `host_epoch` identifies the host's latest admission to the cluster.
+pub(crate) fn build_line(
     state: &State,
     wanted: &DesiredRunner,
     host_epoch: Epoch,
@@ -41,49 +45,54 @@ pub(crate) fn line(
 ) -> v1::DesiredRunner {
     let mut line = v1::DesiredRunner {
         runner: wanted.runner.to_string(),
-        epoch: Some(id::epoch(wanted.epoch)),
-        // `rev` numbers the host's reports about this start, so it is 0 until the first one.
+        epoch: Some(id::epoch_to_proto(wanted.epoch)),
+        // `ran` keeps a host that has lost its record of this start from starting the runner a second time. `rev` is the sequence
+        // number of the host's latest report about this start, and is 0 until the first report.
         ran: state.runner(wanted.runner).is_some_and(|record| record.rev > 0),
         ..Default::default()
     };
     match &wanted.want {
-        DesiredWant::Run => {
+        RequiredHostAction::Run => {
             line.want = v1::Want::Run as i32;
             let kill_grace_ms = state.cluster().map_or(0, |cluster| cluster.lease.kill_grace_ms);
             line.start = state
                 .runner(wanted.runner)
                 .filter(|_| with_start)
-                .map(|record| runner::start(record, state, host_epoch, kill_grace_ms));
-            // After a restore, the cluster cannot verify a host's claim to run a runner from before the
-            // restore. So the host gets the runner's lease settings, but not its command, environment or
-            // session, which may hold secrets. Every restore raises the incarnation.
+                .map(|record| runner::start_request(record, state, host_epoch, kill_grace_ms));
+            // Each restore from a backup raises the cluster's *incarnation* number, so an epoch with a lower incarnation dates
+            // from before a restore. A host never starts such a runner, but keeps it if it is already running. The start request
+            // is sent only for its settings for what to do when the host loses contact with the cluster.
+            //
+            // After a restore, a host could falsely claim to run any runner. The request therefore omits the command, the
+            // environment and the coding-agent session, which might hold secrets.
             if let Some(start) =
                 line.start.as_mut().filter(|_| wanted.epoch.incarnation < state.incarnation())
             {
                 (start.command, start.env, start.session) = (Vec::new(), Vec::new(), None);
             }
         }
-        DesiredWant::Stop { force, reason } => {
+        RequiredHostAction::Stop { force, reason } => {
             line.want = v1::Want::Stop as i32;
             line.force = *force;
             line.stop_reason.clone_from(reason);
         }
-        DesiredWant::Gone => line.want = v1::Want::Gone as i32,
+        RequiredHostAction::Gone => line.want = v1::Want::Gone as i32,
     }
     line
 }
 
-/// Splits `lines` into frames. Every frame but the last has `more` set. `index` is the log position at which
-/// the lines were read from the state, and `full` says that they are the host's complete list.
-pub(crate) fn chunks(lines: Vec<v1::DesiredRunner>, index: Epoch, full: bool) -> Vec<v1::Desired> {
-    let empty = || v1::Desired { index: Some(id::epoch(index)), full, runners: Vec::new(), more: false };
-    let mut frames = vec![empty()];
+/// Splits `lines` into frames. Every frame but the last has `more` set. `index` is the Raft log position at which
+/// the lines were read from the replicated state, and `full` says that they are the host's complete list.
+pub(crate) fn split_into_frames(lines: Vec<v1::DesiredRunner>, index: Epoch, full: bool) -> Vec<v1::Desired> {
+    let empty_frame =
+        || v1::Desired { index: Some(id::epoch_to_proto(index)), full, runners: Vec::new(), more: false };
+    let mut frames = vec![empty_frame()];
     let mut bytes = 0;
     for line in lines {
         // The extra bytes allow for the line's protobuf tag and length prefix.
         let length = line.encoded_len() + 8;
         if bytes + length > LINES_BYTES_MAX && bytes > 0 {
-            frames.push(empty());
+            frames.push(empty_frame());
             bytes = 0;
         }
         bytes += length;
@@ -96,31 +105,39 @@ pub(crate) fn chunks(lines: Vec<v1::DesiredRunner>, index: Epoch, full: bool) ->
     frames
 }
 
-/// Builds the `Welcome`, leaving `desired` for the caller to fill. `host_epoch` identifies the period for
-/// which the cluster has admitted the host.
-pub(crate) fn message(state: &State, host: HostId, host_epoch: Epoch, periods: Periods) -> v1::Welcome {
+/// Builds the `Welcome`, leaving `desired` for the caller to fill. `host_epoch` is the Raft log position at which the cluster
+/// last admitted the host.
+pub(crate) fn build_welcome(
+    state: &State,
+    host: HostId,
+    host_epoch: Epoch,
+    intervals: MessageIntervals,
+) -> v1::Welcome {
     let cluster = state.cluster();
+    // The lease is the time for which a host counts as alive after the cluster last heard from it. The host renews it every
+    // `renew_ms`.
     let lease = cluster.map(|cluster| cluster.lease).unwrap_or_default();
     v1::Welcome {
         protocol: AGENT_PROTOCOL_MAX,
-        host_epoch: Some(id::epoch(host_epoch)),
+        host_epoch: Some(id::epoch_to_proto(host_epoch)),
         desired: None,
-        nodes: gateways(state, host),
+        nodes: nodes_by_preference(state, host),
         incarnation: state.incarnation(),
+        // The nonce distinguishes two clusters that were restored from a backup to the same incarnation number.
         incarnation_nonce: cluster
             .map(|cluster| cluster.incarnation.nonce.to_vec().into())
             .unwrap_or_default(),
         renew_ms: lease.renew_ms,
         lease_ms: lease.ttl_ms,
         trust_ca_der: cluster.map(|cluster| cluster.ca_cert_der.clone().into()).unwrap_or_default(),
-        trusted: trusted(state),
-        load_report_ms: millis(periods.load_report),
-        resync_ms: millis(periods.resync),
+        trusted: trusted_node_keys(state),
+        load_report_ms: to_millis(intervals.load_report),
+        resync_ms: to_millis(intervals.resync),
     }
 }
 
 /// The addresses of all nodes that have not been removed.
-pub(crate) fn nodes(state: &State) -> Vec<v1::NodeAddress> {
+pub(crate) fn node_addresses(state: &State) -> Vec<v1::NodeAddress> {
     let address = |node: &stratavore_model::NodeRecord| v1::NodeAddress {
         id: node.id.0,
         grpc: node.addresses.grpc.clone(),
@@ -131,23 +148,23 @@ pub(crate) fn nodes(state: &State) -> Vec<v1::NodeAddress> {
     state.nodes().filter(|node| !node.removed).map(address).collect()
 }
 
-/// The nodes in the order in which `host` should try to connect to them. Rendezvous hashing spreads hosts
-/// evenly over the nodes, also when one node fails, and adding or removing a node moves only that node's
-/// hosts.
-pub(crate) fn gateways(state: &State, host: HostId) -> Vec<v1::NodeAddress> {
-    let mut nodes = nodes(state);
-    nodes.sort_by_cached_key(|node| std::cmp::Reverse(weight(host, node.id)));
+/// The nodes in the order in which `host` should try to connect to them. The order comes from rendezvous hashing, which spreads
+/// the hosts evenly over the nodes, even when one node fails. When a node is added or removed, only the hosts that prefer that
+/// node change their first choice.
+pub(crate) fn nodes_by_preference(state: &State, host: HostId) -> Vec<v1::NodeAddress> {
+    let mut nodes = node_addresses(state);
+    nodes.sort_by_cached_key(|node| std::cmp::Reverse(rendezvous_hash(host, node.id)));
     nodes
 }
 
-/// The rendezvous hash of a host and a node. The host prefers the node with the highest one.
-fn weight(host: HostId, node: u64) -> [u8; 32] {
+/// The rendezvous hash of a host and a node. The host prefers the node with the highest hash.
+fn rendezvous_hash(host: HostId, node: u64) -> [u8; 32] {
     Sha256::new().chain_update(host.as_str()).chain_update(node.to_be_bytes()).finalize().into()
 }
 
-/// All registered node keys, including those stored in backups for use after a restore. Agents accept no
-/// other keys (rule P18 in docs/protocol.md).
-pub(crate) fn trusted(state: &State) -> Vec<v1::TrustedNode> {
+/// The hashes of all public keys that are registered for nodes. This includes the key that each backup reserves for the node that
+/// will restore it. Agents trust no node with another key (rule P18 in docs/protocol.md).
+pub(crate) fn trusted_node_keys(state: &State) -> Vec<v1::TrustedNode> {
     let keys = state.node_keys().filter(|key| !key.removed);
     keys.filter_map(|key| match key.identity {
         stratavore_model::Actor::Node(node) => {
@@ -173,7 +190,7 @@ mod tests {
     #[test]
     fn rendezvous_spreads_hosts_and_moves_only_those_of_a_node_that_left() {
         let favourite = |host: HostId, nodes: &[u64]| {
-            nodes.iter().copied().max_by_key(|node| weight(host, *node)).unwrap()
+            nodes.iter().copied().max_by_key(|node| rendezvous_hash(host, *node)).unwrap()
         };
         let hosts: Vec<HostId> = (0..300_u32).map(|n| format!("{n:0>10}").parse().unwrap()).collect();
         let mut counts = std::collections::BTreeMap::<u64, usize>::new();
@@ -188,19 +205,19 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_set_is_one_complete_frame() {
-        let frames = chunks(Vec::new(), INDEX, true);
+    fn an_empty_list_is_one_complete_frame() {
+        let frames = split_into_frames(Vec::new(), INDEX, true);
         assert_eq!(frames.len(), 1);
         assert!(frames[0].full && !frames[0].more);
     }
 
     #[test]
-    fn a_large_set_comes_in_frames_within_the_bound_and_loses_no_line() {
-        let frames = chunks((0..100).map(big_line).collect(), INDEX, true);
+    fn a_large_list_is_split_into_frames_within_the_size_limit_and_loses_no_line() {
+        let frames = split_into_frames((0..100).map(big_line).collect(), INDEX, true);
         assert!(frames.len() > 4);
-        let named: Vec<String> =
+        let runner_ids: Vec<String> =
             frames.iter().flat_map(|f| f.runners.iter().map(|r| r.runner.clone())).collect();
-        assert_eq!(named, (0..100).map(|n| n.to_string()).collect::<Vec<_>>());
+        assert_eq!(runner_ids, (0..100).map(|n| n.to_string()).collect::<Vec<_>>());
         for (n, desired) in frames.iter().enumerate() {
             assert_eq!(desired.more, n + 1 < frames.len());
             assert!(desired.full);

@@ -3,7 +3,8 @@
 //! TLS handshake checks the registry, and a background task closes the open connections whose key has since
 //! been removed.
 //!
-//! A key is identified by `spki`, the SHA-256 hash of its SubjectPublicKeyInfo.
+//! A key is identified by `spki`, the SHA-256 hash of its SubjectPublicKeyInfo. The *applied state* is this node's copy of the
+//! replicated state, which can lag behind the leader's.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,18 +23,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::convert;
 use crate::hosts::forgotten::ForgottenHosts;
-use crate::identity::first_nodes::Trust;
+use crate::identity::first_nodes::TrustedKeys;
 use crate::listen::bounds::CONNECTIONS_MAX;
 
 /// The shortest time between two checks of the open connections. It is well within the two seconds in which a
 /// removed peer must be disconnected.
-const SWEEP_PAUSE: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
-/// A user's connection is closed after this delay, so that users who remove or demote themselves still get
-/// the response.
+/// How long a user's connection stays open after this node has decided to close it. The delay lets users who remove themselves,
+/// or give up a role, still get the response.
 const USER_CLOSE_DELAY: Duration = Duration::from_millis(500);
 
-/// The most connections of agents and API clients together.
+/// The limit on the total number of connections, from API clients and from host agents (the daemons on the hosts).
 const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + crate::link::LINKS_MAX;
 
 /// Who is at the other end: an identity and the key that proved it.
@@ -44,30 +45,34 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// From the certificates of a finished handshake.
-    pub(crate) fn of_chain(chain: &[CertificateDer<'_>]) -> Option<Self> {
+    /// Identifies the peer from the certificates of a finished handshake.
+    pub(crate) fn from_certificates(chain: &[CertificateDer<'_>]) -> Option<Self> {
         let peer = stratavore_certs::tls::Peer::of_chain(Some(chain)).ok()?;
-        Some(Self { actor: convert::identity::actor(&peer.identity)?, spki: peer.spki.0 })
+        Some(Self { actor: convert::identity::to_actor(&peer.identity)?, spki: peer.spki.0 })
     }
 }
 
-/// The replicated registry, as handshakes query it. It exists before raft does, because raft dials through it.
+/// Answers the registry lookups of TLS handshakes. It is created before Raft starts, because Raft needs it to connect to other
+/// nodes.
 pub(crate) struct Registry {
-    /// Cleared at shutdown, so that a late handshake cannot keep the databases open.
+    /// `None` until Raft has started. It is cleared again at shutdown, because the handle keeps Raft's databases open and a
+    /// late handshake must not hold on to them.
     raft: Mutex<Option<Handle>>,
-    /// The node keys that this node received when it joined.
-    trust: Trust,
-    /// Node keys that other registered nodes have reported to this one.
-    introduced: Mutex<BTreeMap<NodeId, Vec<u8>>>,
+    /// The public keys of the other nodes, as this node received them when it joined the cluster.
+    keys_from_join: TrustedKeys,
+    /// Public keys of nodes that this node has learnt from its peers since then (see [`Registry::add_reported_keys`]).
+    reported_keys: Mutex<BTreeMap<NodeId, Vec<u8>>>,
+    /// Collects the *forgotten* hosts that try to connect. A host is forgotten if the cluster was restored from a backup that
+    /// was taken before the host joined. Its key is then missing from the registry, so it is refused (rule P30).
     forgotten: ForgottenHosts,
 }
 
 impl Registry {
-    /// Creates a registry that, until [`Registry::attach`], has only `trust`: the node keys that this node
-    /// received when it joined.
-    pub(crate) fn new(trust: Trust) -> Self {
-        let (raft, introduced) = (Mutex::new(None), Mutex::default());
-        Self { raft, trust, introduced, forgotten: ForgottenHosts::default() }
+    /// Creates a registry that is not yet attached to Raft. Until [`Registry::attach`] is called, it admits only nodes (see
+    /// [`Registry::node_status_without_state`]).
+    pub(crate) fn new(keys_from_join: TrustedKeys) -> Self {
+        let (raft, reported_keys) = (Mutex::new(None), Mutex::default());
+        Self { raft, keys_from_join, reported_keys, forgotten: ForgottenHosts::default() }
     }
 
     /// Connects the registry to Raft. From now on the applied state decides which keys are admitted.
@@ -75,7 +80,7 @@ impl Registry {
         *self.raft.lock().unwrap_or_else(PoisonError::into_inner) = Some(raft);
     }
 
-    /// Detaches from the applied state: from now on every key is unknown.
+    /// Disconnects the registry from Raft. From now on the applied state admits no key.
     pub(crate) fn detach(&self) {
         self.raft.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -92,68 +97,78 @@ impl Registry {
 
     fn key_status(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
         let Some(raft) = self.raft() else { return KeyStatus::Unknown };
-        match raft.read(|state| query::admission(state, spki, actor)) {
+        match raft.read(|state| query::check_admission(state, spki, actor)) {
             query::Admission::Admitted => KeyStatus::Admit,
             query::Admission::Removed => KeyStatus::Revoked,
             query::Admission::Unknown => KeyStatus::Unknown,
         }
     }
 
-    /// The refused hosts that joined after the backup from which this cluster was restored (rule P30).
-    pub(crate) const fn forgotten(&self) -> &ForgottenHosts {
+    pub(crate) const fn forgotten_hosts(&self) -> &ForgottenHosts {
         &self.forgotten
     }
 
-    /// Stores the node keys that a registered node has reported. They admit nodes that this node's lagging
-    /// state does not contain yet.
+    /// Stores a list of nodes and their keys that an admitted peer has reported. With these keys, this node can admit nodes that
+    /// its applied state does not contain yet.
     pub(crate) fn add_reported_keys(&self, nodes: Vec<v1::TrustedNode>) {
         let keys = nodes.into_iter().map(|node| (NodeId(node.id), node.spki_sha256.to_vec()));
-        self.introduced.lock().unwrap_or_else(PoisonError::into_inner).extend(keys);
+        self.reported_keys.lock().unwrap_or_else(PoisonError::into_inner).extend(keys);
     }
 
-    /// Whether the key was attested by the node that let this one join, or by a registered node since. While the log is replayed from
-    /// its beginning, the applied state knows hardly any node, and the leader must still get through.
-    fn is_vouched_for(&self, node: NodeId, spki: &[u8; 32]) -> bool {
-        let introduced = self.introduced.lock().unwrap_or_else(PoisonError::into_inner);
-        self.trust.holds(node.0, spki) || introduced.get(&node).is_some_and(|known| known == spki)
+    /// Whether another node has told this node about the key, either when this node joined or in a later report. Such keys are
+    /// needed while this node replays the Raft log from its beginning: the applied state then contains hardly any nodes, but
+    /// the leader must still be admitted.
+    fn is_known_from_other_nodes(&self, node: NodeId, spki: &[u8; 32]) -> bool {
+        let reported_keys = self.reported_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        self.keys_from_join.contains(node.0, spki)
+            || reported_keys.get(&node).is_some_and(|known| known == spki)
     }
 
-    /// Decides whether a node may exchange Raft messages with this one. This is more permissive than the
-    /// registry in two ways. A node that this node's lagging state does not know yet is admitted if a
-    /// registered node has reported its key, so that it can bring this node up to date. And a removed node is
-    /// admitted until it has left the Raft membership, because that change needs its acknowledgements.
+    /// Decides whether a peer node is allowed to exchange Raft messages with this node. Besides the nodes in the registry, this
+    /// admits two more kinds. A peer that the applied state does not contain yet is admitted if another node has reported its
+    /// key, so that the peer can bring this node up to date. A removed peer is admitted until it has left the Raft membership,
+    /// because the membership change needs that peer's acknowledgements.
     pub(crate) fn node_key_status(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
         let Actor::Node(node) = actor else { return KeyStatus::Unknown };
-        let Some(raft) = self.raft() else { return self.status_without_state(*node, spki) };
-        let (admission, next_node, all_report_keys) = raft.read(|state| {
-            let next_node = state.cluster().map(|cluster| cluster.next_node);
-            (query::admission(state, spki, actor), next_node, state.is_at(VERSION_6))
+        let Some(raft) = self.raft() else { return self.node_status_without_state(*node, spki) };
+        let (admission, next_node_id, all_nodes_report_keys) = raft.read(|state| {
+            let next_node_id = state.cluster().map(|cluster| cluster.next_node);
+            (query::check_admission(state, spki, actor), next_node_id, state.is_version_at_least(VERSION_6))
         });
         match admission {
-            _ if next_node.is_none() => self.status_without_state(*node, spki),
+            // The applied state is still empty.
+            _ if next_node_id.is_none() => self.node_status_without_state(*node, spki),
             query::Admission::Admitted => KeyStatus::Admit,
             query::Admission::Removed if is_member(&raft, *node) => KeyStatus::Admit,
             query::Admission::Removed => KeyStatus::Revoked,
-            query::Admission::Unknown if self.is_vouched_for(*node, spki) => KeyStatus::Admit,
-            // Nodes of the first release report no keys, so until the upgrade is finalized, accept any node
-            // id that this state has not assigned yet. Such a peer has usually joined in an entry that this node
-            // has not applied yet. It could also be anyone who has the CA's key, such as a removed node.
-            query::Admission::Unknown if !all_report_keys && next_node.is_some_and(|next| *node >= next) => {
+            query::Admission::Unknown if self.is_known_from_other_nodes(*node, spki) => KeyStatus::Admit,
+            // Until the cluster is upgraded to `VERSION_6`, some nodes might run Stratavore's first release, which does not
+            // report the keys of other nodes. So admit any node id that the applied state has not assigned yet. Such a peer has
+            // usually joined in a log entry that this node has not applied yet. The risk is that the peer could also be anyone
+            // who has the private key of the cluster's certificate authority, such as a removed node.
+            query::Admission::Unknown
+                if !all_nodes_report_keys && next_node_id.is_some_and(|next| *node >= next) =>
+            {
                 KeyStatus::Admit
             }
             query::Admission::Unknown => KeyStatus::Unknown,
         }
     }
 
-    /// Decides for a node that has no replicated state yet. It admits the keys received at joining, and nodes
-    /// that joined later.
-    fn status_without_state(&self, node: NodeId, spki: &[u8; 32]) -> KeyStatus {
-        let newer = node.0 > self.trust.highest();
-        if newer || self.trust.holds(node.0, spki) { KeyStatus::Admit } else { KeyStatus::Unknown }
+    /// Decides whether to admit the peer `node` while this node has no applied state. It admits the keys that this node
+    /// received when it joined. It also admits any node with a higher id than those nodes: such a node has joined later, so this
+    /// node cannot know its key yet.
+    fn node_status_without_state(&self, node: NodeId, spki: &[u8; 32]) -> KeyStatus {
+        let joined_later = node.0 > self.keys_from_join.highest_node_id();
+        if joined_later || self.keys_from_join.contains(node.0, spki) {
+            KeyStatus::Admit
+        } else {
+            KeyStatus::Unknown
+        }
     }
 
-    /// Decides whether an open connection may stay. A node's API connections follow the rule for its Raft
-    /// connections, so that both close together.
+    /// Decides whether an open connection is allowed to stay open. A peer node's API connections follow the same rule as its
+    /// Raft connections, so that both kinds close together.
     fn open_connection_status(&self, peer: &Peer) -> KeyStatus {
         match peer.actor {
             Actor::Node(_) => self.node_key_status(&peer.actor, &peer.spki),
@@ -166,22 +181,24 @@ fn is_member(raft: &Handle, node: NodeId) -> bool {
     raft.membership().members.iter().any(|member| member.node == node)
 }
 
-/// The raft port's view of the registry.
+/// The registry as the Raft port uses it: only nodes are admitted, by the rules of [`Registry::node_key_status`].
 pub(crate) struct NodeRegistry(pub(crate) Arc<Registry>);
 
 impl Admission for NodeRegistry {
     fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus {
-        convert::identity::actor(identity)
+        convert::identity::to_actor(identity)
             .map_or(KeyStatus::Unknown, |actor| self.0.node_key_status(&actor, &spki.0))
     }
 }
 
+/// The check on the ports other than Raft's. It admits any node, host or user whose key is in the applied state.
 impl Admission for Registry {
     fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus {
-        let Some(actor) = convert::identity::actor(identity) else { return KeyStatus::Unknown };
+        let Some(actor) = convert::identity::to_actor(identity) else { return KeyStatus::Unknown };
         let status = self.key_status(&actor, &spki.0);
         if let (KeyStatus::Unknown, Actor::Host(host), Some(raft)) = (status, &actor, self.raft()) {
-            self.forgotten.refused(&raft, *host, spki.0);
+            // The host is refused in any case. A forgotten host is queued to be recorded in the replicated state.
+            self.forgotten.queue_if_forgotten(&raft, *host, spki.0);
         }
         status
     }
@@ -191,42 +208,42 @@ impl Admission for Registry {
 #[derive(Debug, Clone)]
 pub(crate) struct Connections {
     open: Arc<Mutex<BTreeMap<u64, OpenConnection>>>,
-    next_key: Arc<AtomicU64>,
+    next_id: Arc<AtomicU64>,
     stop: CancellationToken,
 }
 
 #[derive(Debug)]
 struct OpenConnection {
-    /// `None` on the join port, whose clients have no certificate yet.
+    /// `None` on the port through which new members join the cluster, since they have no certificate yet.
     peer: Option<Peer>,
-    token: CancellationToken,
+    cancellation: CancellationToken,
 }
 
 /// The registration of one open connection. Dropping it unregisters the connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard {
     connections: Connections,
-    key: u64,
-    token: CancellationToken,
+    id: u64,
+    cancellation: CancellationToken,
 }
 
 impl ConnectionGuard {
     /// Cancelled when the connection must be closed.
-    pub(crate) fn token(&self) -> &CancellationToken {
-        &self.token
+    pub(crate) fn cancellation_token(&self) -> &CancellationToken {
+        &self.cancellation
     }
 }
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.connections.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.connections.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
     }
 }
 
 impl Connections {
-    /// No connections yet; all of them are closed when `stop` is cancelled.
+    /// Creates an empty set of connections. Cancelling `stop` closes every connection in the set.
     pub(crate) fn new(stop: CancellationToken) -> Self {
-        Self { open: Arc::default(), next_key: Arc::default(), stop }
+        Self { open: Arc::default(), next_id: Arc::default(), stop }
     }
 
     /// Registers a connection, or returns `None` if the node has too many.
@@ -235,10 +252,10 @@ impl Connections {
         if open.len() >= OPEN_CONNECTIONS_MAX {
             return None;
         }
-        let key = self.next_key.fetch_add(1, Ordering::Relaxed);
-        let token = self.stop.child_token();
-        open.insert(key, OpenConnection { peer: peer.cloned(), token: token.clone() });
-        Some(ConnectionGuard { connections: self.clone(), key, token })
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let cancellation = self.stop.child_token();
+        open.insert(id, OpenConnection { peer: peer.cloned(), cancellation: cancellation.clone() });
+        Some(ConnectionGuard { connections: self.clone(), id, cancellation })
     }
 
     /// The number of open connections.
@@ -246,23 +263,23 @@ impl Connections {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Closes connections whose identity or key is no longer admitted, and those of people who have lost a role: their streams are
-    /// authorized again when they reconnect.
-    fn sweep(&self, registry: &Registry, is_demoted: impl Fn(&Actor) -> bool) {
+    /// Closes the connections whose identity or key is no longer admitted. It also closes those of demoted users (users who
+    /// have lost a role), so that their streaming calls are authorized again when they reconnect.
+    fn close_unauthorized(&self, registry: &Registry, is_demoted: impl Fn(&Actor) -> bool) {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         for connection in open.values() {
             let Some(peer) = &connection.peer else { continue };
-            if connection.token.is_cancelled()
+            if connection.cancellation.is_cancelled()
                 || (registry.open_connection_status(peer) == KeyStatus::Admit && !is_demoted(&peer.actor))
             {
                 continue;
             }
-            tracing::info!(peer = %peer.actor, "its key or roles have changed; its connection is closed");
-            let token = connection.token.clone();
+            tracing::info!(peer = %peer.actor, "closing the connection, because the peer's key or roles have changed");
+            let cancellation = connection.cancellation.clone();
             if matches!(peer.actor, Actor::User(_)) {
-                tokio::spawn(tokio::time::sleep(USER_CLOSE_DELAY).map(move |()| token.cancel()));
+                tokio::spawn(tokio::time::sleep(USER_CLOSE_DELAY).map(move |()| cancellation.cancel()));
             } else {
-                token.cancel();
+                cancellation.cancel();
             }
         }
     }
@@ -274,25 +291,28 @@ impl Connections {
         registry: Arc<Registry>,
         stop: CancellationToken,
     ) -> Result<(), Infallible> {
-        let mut applied = raft.applied();
-        // A user's count of demotions rises each time they lose a right.
-        let demotions = |state: &State| -> BTreeMap<_, _> {
+        let mut applied = raft.subscribe_to_applied_index();
+        // A user's count of demotions rises each time the user is demoted, so a changed count reveals a new demotion.
+        let count_demotions = |state: &State| -> BTreeMap<_, _> {
             let demoted = state.users().filter(|user| user.demotions > 0);
             demoted.map(|user| (Actor::User(user.name.clone()), user.demotions)).collect()
         };
-        let mut before = raft.read(demotions);
+        let mut previous_counts = raft.read(count_demotions);
+        // This task must not keep Raft's databases open at shutdown, so the loop gets a handle from the registry each time.
         drop(raft);
         loop {
-            let current = registry.raft().map(|raft| raft.read(demotions)).unwrap_or_default();
-            self.sweep(&registry, |actor| current.get(actor) != before.get(actor));
-            before = current;
-            let changed = async {
-                tokio::time::sleep(SWEEP_PAUSE).await;
+            let current_counts = registry.raft().map(|raft| raft.read(count_demotions)).unwrap_or_default();
+            self.close_unauthorized(&registry, |actor| {
+                current_counts.get(actor) != previous_counts.get(actor)
+            });
+            previous_counts = current_counts;
+            let next_change = async {
+                tokio::time::sleep(CHECK_INTERVAL_MIN).await;
                 applied.changed().await
             };
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                changed = changed => if changed.is_err() { return Ok(()) },
+                result = next_change => if result.is_err() { return Ok(()) },
             }
         }
     }
@@ -304,12 +324,12 @@ mod tests {
 
     #[test]
     fn p21_reported_node_keys_are_trusted_before_the_state_has_them() {
-        let named = v1::TrustedNode { id: 3, spki_sha256: vec![7; 32].into() };
-        let registry = Registry::new(Trust::of_join(&[named]));
-        assert!(registry.is_vouched_for(NodeId(3), &[7; 32]));
-        assert!(!registry.is_vouched_for(NodeId(3), &[8; 32]));
-        assert!(!registry.is_vouched_for(NodeId(4), &[7; 32]));
+        let key_from_join = v1::TrustedNode { id: 3, spki_sha256: vec![7; 32].into() };
+        let registry = Registry::new(TrustedKeys::from_join_response(&[key_from_join]));
+        assert!(registry.is_known_from_other_nodes(NodeId(3), &[7; 32]));
+        assert!(!registry.is_known_from_other_nodes(NodeId(3), &[8; 32]));
+        assert!(!registry.is_known_from_other_nodes(NodeId(4), &[7; 32]));
         registry.add_reported_keys(vec![v1::TrustedNode { id: 4, spki_sha256: vec![7; 32].into() }]);
-        assert!(registry.is_vouched_for(NodeId(4), &[7; 32]));
+        assert!(registry.is_known_from_other_nodes(NodeId(4), &[7; 32]));
     }
 }

@@ -1,6 +1,6 @@
-//! Reads and writes `trust.json`, which lists the node keys that were registered when this node joined. A new
-//! node uses the list to admit its peers until it has received the replicated state, which has the current
-//! keys.
+//! Reads and writes `trust.json`, which lists the public keys of the first nodes that this node knew: those that were in the
+//! cluster when it joined. A new node uses the list to authenticate its peers until it has received the replicated state, which
+//! has the current keys.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::program::exit::{Code, Failure};
 
 const FILE: &str = "trust.json";
 
-/// One registered key.
+/// The public key of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TrustedKey {
@@ -20,36 +20,39 @@ struct TrustedKey {
     spki_sha256: String,
 }
 
-/// The node keys from the join response. Empty on the node that founded the cluster.
+/// The node keys from the join response. The list is empty on the node that created the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Trust {
+pub(crate) struct TrustedKeys {
     keys: Vec<TrustedKey>,
 }
 
-impl Trust {
+impl TrustedKeys {
     /// Builds the list from the join response.
-    pub(crate) fn of_join(trusted: &[v1::TrustedNode]) -> Self {
-        let key = |node: &v1::TrustedNode| TrustedKey {
+    pub(crate) fn from_join_response(trusted: &[v1::TrustedNode]) -> Self {
+        let to_key = |node: &v1::TrustedNode| TrustedKey {
             node: node.id,
             spki_sha256: data_encoding::HEXLOWER.encode(&node.spki_sha256),
         };
-        Self { keys: trusted.iter().map(key).collect() }
+        Self { keys: trusted.iter().map(to_key).collect() }
     }
 
-    /// Whether the list has the key with the hash `spki` for `node`.
-    pub(crate) fn holds(&self, node: u64, spki: &[u8; 32]) -> bool {
-        let spki = data_encoding::HEXLOWER.encode(spki);
-        self.keys.iter().any(|key| key.node == node && key.spki_sha256 == spki)
+    /// Whether the list has the key with the hash `key_hash` for `node`.
+    pub(crate) fn contains(&self, node: u64, key_hash: &[u8; 32]) -> bool {
+        let hex = data_encoding::HEXLOWER.encode(key_hash);
+        self.keys.iter().any(|key| key.node == node && key.spki_sha256 == hex)
     }
 
-    /// The highest node id in the list, or 0 if it is empty. Ids increase and are never reused.
-    pub(crate) fn highest(&self) -> u64 {
+    /// The highest node id in the list, or 0 if it is empty. Ids increase and are never reused, so a node with a higher id joined
+    /// after the list was made.
+    pub(crate) fn highest_node_id(&self) -> u64 {
         self.keys.iter().map(|key| key.node).max().unwrap_or(0)
     }
 
+    /// Writes the list to `trust.json` in `data_dir`.
+    ///
     /// # Errors
-    /// The file system refused.
+    /// Fails if the file cannot be written.
     pub(crate) fn save(&self, data_dir: &Path) -> Result<(), Failure> {
         let path = data_dir.join(FILE);
         let text = serde_json::to_vec_pretty(self)
@@ -58,8 +61,10 @@ impl Trust {
             .map_err(|error| Failure::generic(&format!("cannot write {}", path.display()), &error))
     }
 
+    /// Reads the list. Returns an empty list if the file is missing, as it is on the node that created the cluster.
+    ///
     /// # Errors
-    /// [`Code::Corrupt`] when it cannot be read. A missing file is an empty list: the founder has none.
+    /// Fails if the file cannot be read, or with [`Code::Corrupt`] if it cannot be parsed.
     pub(crate) fn load(data_dir: &Path) -> Result<Self, Failure> {
         let path = data_dir.join(FILE);
         let text = match std::fs::read_to_string(&path) {
@@ -68,7 +73,7 @@ impl Trust {
             Err(error) => return Err(Failure::generic(&format!("cannot read {}", path.display()), &error)),
         };
         serde_json::from_str(&text).map_err(|error| {
-            Failure::saying(
+            Failure::from_message(
                 Code::Corrupt,
                 format!("{} cannot be read: {error}", path.display()),
                 "restore this file from a copy, or join again with an empty directory",
@@ -82,16 +87,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_saved_list_loads_again_and_holds_only_its_own_keys() {
+    fn a_saved_list_loads_again_and_contains_only_the_saved_keys() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Trust::load(dir.path()).unwrap(), Trust::default());
-        let joined = [v1::TrustedNode { id: 3, spki_sha256: vec![7; 32].into() }];
-        Trust::of_join(&joined).save(dir.path()).unwrap();
-        let trust = Trust::load(dir.path()).unwrap();
-        assert!(trust.holds(3, &[7; 32]));
-        assert!(!trust.holds(3, &[8; 32]) && !trust.holds(4, &[7; 32]));
-        assert_eq!(trust.highest(), 3);
+        assert_eq!(TrustedKeys::load(dir.path()).unwrap(), TrustedKeys::default());
+        let nodes = [v1::TrustedNode { id: 3, spki_sha256: vec![7; 32].into() }];
+        TrustedKeys::from_join_response(&nodes).save(dir.path()).unwrap();
+        let keys = TrustedKeys::load(dir.path()).unwrap();
+        assert!(keys.contains(3, &[7; 32]));
+        assert!(!keys.contains(3, &[8; 32]) && !keys.contains(4, &[7; 32]));
+        assert_eq!(keys.highest_node_id(), 3);
         std::fs::write(dir.path().join(FILE), "{").unwrap();
-        assert_eq!(Trust::load(dir.path()).unwrap_err().code, Code::Corrupt);
+        assert_eq!(TrustedKeys::load(dir.path()).unwrap_err().code, Code::Corrupt);
     }
 }

@@ -1,7 +1,7 @@
-//! Implements the only call of a node's unauthenticated *join port*. In it, a new node, host or user trades a join token
-//! for a certificate. The state machine checks the token and registers the caller's key; this module checks the
-//! request's form and issues the certificate. A repeated request with the same key gets an equivalent answer,
-//! so a caller can retry after a lost response.
+//! Implements the join call, in which a new node, host or user trades a join token (a single-use secret) for a certificate. It is
+//! the only call on a node's *join port*, which requires no client certificate. The replicated state machine checks the token and
+//! registers the caller's public key. This module validates the request and issues the certificate. A repeated request with the
+//! same key gets an equivalent answer, so a caller can retry after a lost response.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,116 +22,138 @@ use crate::hosts::welcome;
 use crate::link::certificate::{IssueError, Issuer, server_names};
 use crate::listen::stream::ConnectionInfo;
 
-/// A request holds only a certificate signing request and a few labels.
+/// The size limit of a join request. It is small, because a request holds little more than a certificate signing request.
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// A join needs only one Raft commit and one signature.
+/// The time limit of a join call. It is short, because a join needs only one Raft commit and one signature.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection to the join port may last. It needs time only for a handshake, one call and the answer.
+/// The longest time that a connection to the join port stays open. This is enough for the TLS handshake and one call.
 pub(crate) const CONNECTION_LIFETIME: Duration = Duration::from_secs(15);
 
-/// `JoinService` of one node.
-pub(crate) struct Join {
+/// Implements the gRPC service `JoinService` on one node.
+pub(crate) struct JoinHandler {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
     /// Signs certificates with the key of the cluster's CA.
     pub(crate) issuer: Issuer,
-    /// A quarantined node, whose state differs from the majority's, refuses joins (rule P24 in
-    /// docs/protocol.md).
+    /// Says whether this node is quarantined because its replicated state differs from the majority's. If so, it refuses joins
+    /// (rule P24 in docs/protocol.md).
     pub(crate) quarantine: Quarantine,
 }
 
 #[tonic::async_trait]
-impl JoinService for Join {
+impl JoinService for JoinHandler {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let from = request.extensions().get::<ConnectionInfo>().map(|info| info.address);
+        let peer = request.extensions().get::<ConnectionInfo>().map(|info| info.address);
         let request = request.into_inner();
         let (role, token) = (request.role, request.token_id.clone());
-        match self.redeem(request, from.map(|from| from.ip())).await {
+        match self.redeem(request, peer.map(|peer| peer.ip())).await {
             Ok(response) => {
-                tracing::info!(token = %token.escape_debug(), id = %response.id, ?from, "joined");
+                tracing::info!(token = %token.escape_debug(), id = %response.id, from = ?peer, "joined");
                 Ok(Response::new(response))
             }
             Err(error) => {
-                tracing::warn!(token = %token.escape_debug(), role, ?from, %error, "join refused");
+                tracing::warn!(token = %token.escape_debug(), role, from = ?peer, %error, "join refused");
                 Err(error.into())
             }
         }
     }
 }
 
-impl Join {
-    /// Uses up the token and issues the certificate. `from` is the caller's address.
-    async fn redeem(&self, request: JoinRequest, from: Option<IpAddr>) -> Result<JoinResponse, ApiError> {
-        self.quarantine.check().map_err(ReadError::Unavailable)?;
+impl JoinHandler {
+    /// Uses up the join token and issues the certificate.
+    async fn redeem(
+        &self,
+        request: JoinRequest,
+        caller_ip: Option<IpAddr>,
+    ) -> Result<JoinResponse, ApiError> {
+        self.quarantine.check_can_serve().map_err(ReadError::Unavailable)?;
         self.check_cluster(&request.cluster_id)?;
         self.check_client_version(&request)?;
         let key = PublicKey::from_csr(&request.csr_der).map_err(|error| {
-            Rejected::bad_argument("csr_der", error.to_string(), "join with stratavore-agent or stratavore")
+            Rejected::bad_argument(
+                "csr_der",
+                error.to_string(),
+                "use the program `stratavore-agent` or `stratavore` to join",
+            )
         })?;
-        // A secret of the wrong length cannot be right: it gets a hash that matches nothing.
+        // A secret of the wrong length gets an all-zero hash, which matches no token.
         let secret_sha256 = Secret::from_bytes(&request.secret).map_or([0; 32], |secret| secret.hash());
-        let command = command::redeem(request, secret_sha256, key.hash().0)?;
-        self.check_reachable(&command, from)?;
+        let command = command::redeem_token(request, secret_sha256, key.hash().0)?;
+        self.check_reachable(&command, caller_ip)?;
         let entry =
             Entry { actor: Actor::Node(self.node), request_id: None, at: id::now(), term: None, command };
         let reply = self.raft.propose(entry).await?.reply.into_result()?;
-        // The response is built from this node's state, which must therefore include the entry.
+        // The response is built from this node's state, so wait until this node has applied the entry.
         self.raft.linearize().await?;
         match reply {
-            Reply::Redeemed { identity, name } => self.respond(&identity, name, &key),
+            Reply::Redeemed { identity, name } => self.build_response(&identity, name, &key),
             other => Err(ApiError::Internal(format!("unexpected reply {other:?}"))),
         }
     }
 
-    /// Checks that a joining node and the existing nodes could reach each other's addresses (rule P21). A
-    /// retry passes too, although the node's addresses are then already recorded.
-    fn check_reachable(&self, command: &Command, from: Option<IpAddr>) -> Result<(), Rejected> {
+    /// Checks that a joining node and the existing nodes could reach each other's addresses (rule P21). If a join is retried, the
+    /// joining node is already among the existing nodes. That does not make the check fail.
+    fn check_reachable(&self, command: &Command, caller_ip: Option<IpAddr>) -> Result<(), Rejected> {
         let Command::RedeemToken(redeem) = command else { return Ok(()) };
         let Joiner::Node { addresses, .. } = &redeem.joiner else { return Ok(()) };
-        self.raft.read(|state| reachable::check(state, addresses, from))
+        self.raft.read(|state| reachable::check_joining_node(state, addresses, caller_ip))
     }
 
-    /// Checks that the token is for this cluster. `in_token` is a cluster id or a prefix of one.
-    fn check_cluster(&self, in_token: &str) -> Result<(), Rejected> {
-        let own =
+    /// Checks that the token is for this cluster. `id_in_token` is a cluster id or a prefix of one, and can be empty.
+    fn check_cluster(&self, id_in_token: &str) -> Result<(), Rejected> {
+        let cluster_id =
             self.raft.read(|state| state.cluster().map(|cluster| cluster.id.to_string())).unwrap_or_default();
-        if in_token.is_empty() || own.starts_with(in_token) {
+        if id_in_token.is_empty() || cluster_id.starts_with(id_in_token) {
             return Ok(());
         }
         Err(Rejected::new(
             Code::TokenForeign,
-            format!("the token belongs to another cluster, this one is {own}"),
+            format!("the token belongs to another cluster; this cluster's id is {cluster_id}"),
             "join at the address that was printed with the token",
         )
-        .field("cluster_id"))
+        .with_field("cluster_id"))
     }
 
-    /// Refuses programs of the first release once the CA has been replaced. Newer ones say in each TLS handshake
-    /// which CA they trust (`names_ca`). The old ones cannot, so they would be shown the first CA and trust no node.
-    /// This runs before the token is used up.
+    /// Refuses clients from Stratavore's first release if the cluster's original CA has been replaced.
+    ///
+    /// Newer clients say in each TLS handshake which CA they trust, and they set `names_ca` in the request. Old clients do not
+    /// name a CA, so nodes present certificates from the original CA to them. An old client that joined now would trust only the
+    /// new CA, and would therefore reject every node. This check runs before the token is used up.
     fn check_client_version(&self, request: &JoinRequest) -> Result<(), Rejected> {
         if request.names_ca || !self.raft.read(has_changed_ca) {
             return Ok(());
         }
         let message = "this program is too old to join: it can only use the cluster's first CA, which was replaced after \
                        a node was removed";
-        let next = "install the version that the nodes run, and join with the same token";
-        Err(Rejected::new(Code::VersionTooOld, message, next))
+        let next_step = "install the version that the nodes run, and join with the same token";
+        Err(Rejected::new(Code::VersionTooOld, message, next_step))
     }
 
-    fn respond(&self, identity: &Actor, name: String, key: &PublicKey) -> Result<JoinResponse, ApiError> {
-        let issued = self.issuer.issue(identity, key, &self.host_names(identity))?;
+    fn build_response(
+        &self,
+        identity: &Actor,
+        name: String,
+        key: &PublicKey,
+    ) -> Result<JoinResponse, ApiError> {
+        // This is the caller's first certificate, as opposed to a renewal.
+        let issued = self.issuer.issue_first(identity, key, &self.certificate_names(identity))?;
+        // The incarnation is a counter that increases whenever the cluster is restored from a backup or forcibly recovered.
+        // `node_keys` are the hashes of the nodes' public keys. A host trusts no node with another key.
         let (cluster_id, incarnation, nodes, node_keys) = self.raft.read(|state| {
             let cluster = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-            (cluster, state.incarnation(), welcome::nodes(state), welcome::trusted(state))
+            (cluster, state.incarnation(), welcome::node_addresses(state), welcome::trusted_node_keys(state))
         });
         let id = match identity {
             Actor::Host(id) => id.to_string(),
             Actor::Node(id) => id.to_string(),
             Actor::User(name) => name.to_string(),
-            Actor::System => return Err(ApiError::Internal("a token made a system identity".to_owned())),
+            Actor::System => {
+                return Err(ApiError::Internal(
+                    "the join token was redeemed for the system identity, which cannot join".to_owned(),
+                ));
+            }
         };
         Ok(JoinResponse {
             id,
@@ -146,12 +168,15 @@ impl Join {
     }
 }
 
-impl Join {
-    /// The host names to put into the certificate. Only nodes have any, because only they are servers.
-    fn host_names(&self, identity: &Actor) -> Vec<String> {
+impl JoinHandler {
+    /// The DNS names and IP addresses to put into the certificate. Only nodes get such names, because only nodes are TLS servers.
+    fn certificate_names(&self, identity: &Actor) -> Vec<String> {
         let Actor::Node(id) = identity else { return Vec::new() };
-        let grpc = self.raft.read(|state| state.node(*id).map(|node| node.addresses.grpc.clone()));
-        let host = grpc.as_deref().and_then(|grpc| grpc.rsplit_once(':')).map(|(host, _)| host);
+        let grpc_address = self.raft.read(|state| state.node(*id).map(|node| node.addresses.grpc.clone()));
+        let host = grpc_address
+            .as_deref()
+            .and_then(|grpc_address| grpc_address.rsplit_once(':'))
+            .map(|(host, _)| host);
         host.map(|host| server_names(host.trim_matches(['[', ']']))).unwrap_or_default()
     }
 }
@@ -166,6 +191,7 @@ impl From<IssueError> for ApiError {
         match error {
             IssueError::Refused(rejected) => rejected.into(),
             IssueError::NotCommitted(error) => error.into(),
+            // This node has lost contact with the leader.
             IssueError::Stale => ReadError::Unavailable(error.to_string()).into(),
             IssueError::Request(_) | IssueError::Ca(_) | IssueError::NoCluster => {
                 Self::Internal(error.to_string())

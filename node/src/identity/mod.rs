@@ -1,4 +1,4 @@
-//! Which peers are admitted, and the credentials that this node presents.
+//! Decides which nodes, hosts and users are allowed to connect to this node, and manages this node's own certificate.
 
 pub(crate) mod admission;
 pub(crate) mod first_nodes;

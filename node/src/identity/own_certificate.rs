@@ -1,9 +1,10 @@
-//! Renews this node's own certificates when two thirds of their lifetime have passed or the cluster's CA has
-//! changed. The replicated state holds the private keys of the current and all former CAs. The node has each
-//! of them certify its existing key, stores the certificates, and passes them to its listeners for new connections.
+//! Renews this node's own certificates when two thirds of their lifetime have passed, or when the cluster has a new certificate
+//! authority (CA). A peer might know only a former CA, so the node has one certificate from the current CA and one from each
+//! former CA. A renewal keeps the node's key. It issues the certificates, stores them, and passes them to the listeners for new
+//! connections.
 //!
-//! This needs no other node, so a cluster that was down for longer than a certificate's lifetime can still
-//! start.
+//! The replicated state holds the private keys of all these CAs, so a renewal needs no other node. Therefore a cluster can still
+//! start after it was down for longer than a certificate's lifetime.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -25,8 +26,8 @@ use crate::link::certificate::{Issuer, server_names};
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::Failure;
 
-/// Certificates last for days, but the check is frequent because a machine's clock may be corrected by years
-/// just after boot.
+/// How often to check whether a renewal is due. Certificates last for days, but a machine's clock might jump by years when it is
+/// corrected just after boot, and the certificates then become invalid at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The TLS configurations of all ports. Each is in a watch channel, so that its listener sees a renewal.
@@ -35,9 +36,10 @@ pub(crate) struct TlsPorts {
     grpc: watch::Sender<Arc<ServerConfig>>,
     raft: watch::Sender<Arc<ServerConfig>>,
     quic: watch::Sender<Arc<ServerConfig>>,
+    /// For the port on which new machines and users join the cluster.
     join: watch::Sender<Arc<ServerConfig>>,
     /// This node's key and certificates.
-    own: watch::Sender<Arc<Credentials>>,
+    credentials: watch::Sender<Arc<Credentials>>,
     /// Decides which client keys are accepted.
     registry: Arc<Registry>,
 }
@@ -51,21 +53,22 @@ struct Configs {
 }
 
 impl Configs {
-    fn of(own: &Credentials, registry: &Arc<Registry>) -> Result<Self, stratavore_certs::Error> {
+    fn new(credentials: &Credentials, registry: &Arc<Registry>) -> Result<Self, stratavore_certs::Error> {
         Ok(Self {
-            grpc: tls::grpc_server(own, registry.clone())?,
-            raft: tls::raft_server(own, Arc::new(NodeRegistry(registry.clone())))?,
-            quic: tls::quic_server(own, registry.clone())?,
-            join: tls::join_server(own)?,
+            grpc: tls::grpc_server(credentials, registry.clone())?,
+            // `NodeRegistry` narrows the registry, so that the Raft port accepts only the keys of nodes.
+            raft: tls::raft_server(credentials, Arc::new(NodeRegistry(registry.clone())))?,
+            quic: tls::quic_server(credentials, registry.clone())?,
+            join: tls::join_server(credentials)?,
         })
     }
 }
 
 impl TlsPorts {
     /// # Errors
-    /// The credentials cannot be used.
-    pub(crate) fn new(own: &Arc<Credentials>, registry: Arc<Registry>) -> Result<Self, Failure> {
-        let configs = Configs::of(own, &registry)
+    /// Fails if no TLS configuration can be built from the credentials.
+    pub(crate) fn new(credentials: &Arc<Credentials>, registry: Arc<Registry>) -> Result<Self, Failure> {
+        let configs = Configs::new(credentials, &registry)
             .map_err(|error| Failure::generic("cannot use the node's certificate", &error))?;
         let Configs { grpc, raft, quic, join } = configs;
         Ok(Self {
@@ -73,7 +76,7 @@ impl TlsPorts {
             raft: watch::Sender::new(raft),
             quic: watch::Sender::new(quic),
             join: watch::Sender::new(join),
-            own: watch::Sender::new(own.clone()),
+            credentials: watch::Sender::new(credentials.clone()),
             registry,
         })
     }
@@ -94,86 +97,92 @@ impl TlsPorts {
         self.join.subscribe()
     }
 
-    /// The certificate to dial with.
-    pub(crate) fn own(&self) -> watch::Receiver<Arc<Credentials>> {
-        self.own.subscribe()
+    /// The key and certificates that this node presents when it connects to other nodes.
+    pub(crate) fn credentials(&self) -> watch::Receiver<Arc<Credentials>> {
+        self.credentials.subscribe()
     }
 
-    fn replace(&self, own: &Arc<Credentials>) -> Result<(), stratavore_certs::Error> {
-        let configs = Configs::of(own, &self.registry)?;
+    fn install_credentials(&self, credentials: &Arc<Credentials>) -> Result<(), stratavore_certs::Error> {
+        let configs = Configs::new(credentials, &self.registry)?;
         self.grpc.send_replace(configs.grpc);
         self.raft.send_replace(configs.raft);
         self.quic.send_replace(configs.quic);
         self.join.send_replace(configs.join);
-        self.own.send_replace(own.clone());
+        self.credentials.send_replace(credentials.clone());
         Ok(())
     }
 }
 
 /// The task that renews the certificates.
-pub(crate) struct OwnCertificate {
+pub(crate) struct CertificateRenewer {
     node: NodeId,
     /// The host name or address under which others reach this node.
-    advertised: String,
+    advertised_host: String,
     /// The directory of the key and the certificates.
-    pki: PathBuf,
+    pki_dir: PathBuf,
     raft: Handle,
     ports: TlsPorts,
 }
 
-impl OwnCertificate {
+impl CertificateRenewer {
     /// Creates the task, and renews the certificates immediately if they are due, before they are presented to any peer.
-    pub(crate) fn begin(node: &NodeFile, data_dir: &Path, raft: Handle, ports: TlsPorts) -> Self {
-        let (advertised, pki) = (node.advertise.clone(), data_dir.join("pki"));
-        let task = Self { node: NodeId(node.node_id), advertised, pki, raft, ports };
+    pub(crate) fn new(node: &NodeFile, data_dir: &Path, raft: Handle, ports: TlsPorts) -> Self {
+        let (advertised_host, pki_dir) = (node.advertise.clone(), data_dir.join("pki"));
+        let task = Self { node: NodeId(node.node_id), advertised_host, pki_dir, raft, ports };
         task.renew_if_due();
         task
     }
 
     /// Runs until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
-        let mut applied = self.raft.applied();
+        let mut applied_index = self.raft.subscribe_to_applied_index();
         loop {
+            // Also check after each change of the replicated state, which might have added a CA.
             tokio::select! {
                 () = tokio::time::sleep(CHECK_INTERVAL) => {}
-                is_running = changes::next(&mut applied, &stop) => if !is_running { return Ok(()) },
+                is_running = changes::wait_for_change(&mut applied_index, &stop) => if !is_running { return Ok(()) },
             }
             self.renew_if_due();
         }
     }
 
     fn renew_if_due(&self) {
-        let current = self.ports.own.borrow().clone();
+        let current = self.ports.credentials.borrow().clone();
+        // The node gives `raft` a clock at startup (`health::clock`). That clock shows the node's wall clock time, or the median
+        // of the Raft voters' clocks if the wall clock is far off. Until then, the plain wall clock (`id::now`) is used.
         let now_s = self.raft.leader_time_or(id::now()).0 / 1000;
-        // Also renew a certificate that is not valid yet because it was issued while the clock was ahead. Nodes
-        // and agents of the first release refuse such a certificate.
-        let due = |validity: Validity| validity.renewal_due(now_s) || now_s < validity.not_before_unix_s;
-        if self.raft.read(|state| has_every_ca(state, &current)) && !current.validity().is_ok_and(due) {
+        // Also renew a certificate that is not valid yet because it was issued while the clock was ahead. Peers that still run
+        // Stratavore's first release refuse such a certificate, although later releases accept it.
+        let is_due = |validity: Validity| validity.renewal_due(now_s) || now_s < validity.not_before_unix_s;
+        if self.raft.read(|state| has_same_cas(state, &current)) && !current.validity().is_ok_and(is_due) {
             return;
         }
         match self.renew(&current) {
             Ok(true) => tracing::info!("this node's certificates were renewed"),
-            // This node has no state yet, or it was removed, which other code detects.
+            // This node has not received the replicated state yet, or was removed from the cluster. A removal is handled
+            // elsewhere.
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "this node's certificates were not renewed"),
         }
     }
 
-    /// Issues, stores and installs new certificates. Returns false if the applied state does not have this
-    /// node's key.
+    /// Issues, stores and installs new certificates. Returns false if this node's public key is not registered in
+    /// its copy of the replicated state.
     fn renew(&self, current: &Credentials) -> Result<bool, Failure> {
-        let failed = |error: &(dyn std::error::Error + 'static)| Failure::generic("cannot renew", error);
-        let names = server_names(&self.advertised);
+        let to_failure = |error: &(dyn std::error::Error + 'static)| Failure::generic("cannot renew", error);
+        let names = server_names(&self.advertised_host);
         let issuer = Issuer::new(self.raft.clone());
-        let issued = issuer.issue_to_self(self.node, current.key(), &names).map_err(|e| failed(&e))?;
+        let issued = issuer.issue_to_self(self.node, current.key(), &names).map_err(|e| to_failure(&e))?;
         let Some(renewed) = issued else { return Ok(false) };
-        renewed.save(&self.pki, "node").map_err(|e| failed(&e))?;
-        self.ports.replace(&Arc::new(renewed)).map_err(|e| failed(&e))?;
+        renewed.save(&self.pki_dir, "node").map_err(|e| to_failure(&e))?;
+        self.ports.install_credentials(&Arc::new(renewed)).map_err(|e| to_failure(&e))?;
         Ok(true)
     }
 }
 
-/// Whether `own` is certified by every CA in the replicated state, and by no other.
-fn has_every_ca(state: &State, own: &Credentials) -> bool {
-    state.cluster().is_none_or(|cluster| cluster.cas().map(|(ca, _)| ca).eq(own.cas().map(|ca| &**ca)))
+/// Whether `credentials` has a certificate from every CA in the replicated state, and from no other CA.
+fn has_same_cas(state: &State, credentials: &Credentials) -> bool {
+    state
+        .cluster()
+        .is_none_or(|cluster| cluster.all_cas().map(|(ca, _)| ca).eq(credentials.cas().map(|ca| &**ca)))
 }

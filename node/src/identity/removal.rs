@@ -1,9 +1,10 @@
-//! Detects that this node was removed from its cluster, either from its own Raft membership or because other
-//! nodes refuse its key as revoked.
+//! Detects that this node was removed from its cluster. There are two signs of that: the node is no longer in its own copy of the
+//! Raft membership, or other nodes refuse its TLS key as revoked.
 //!
-//! Such a refusal is called a *report* here, and it can be wrong. A node that was cut off and then forced to continue alone
-//! (`recover --lost-quorum`) has removed all the others in its own copy of the state (rule P1 in docs/protocol.md). So
-//! this node keeps running for as long as it is part of a quorum.
+//! Such a refusal is called a *report* here, and it can be wrong. Suppose that another node was cut off, and an operator forced
+//! it to continue alone with `stratavored recover --lost-quorum`. That node has removed all other nodes from its own copy of the
+//! replicated state, although they are still a working cluster (rule P1 in docs/protocol.md). This node therefore ignores reports
+//! for as long as it is part of a quorum.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,8 +13,9 @@ use stratavore_model::NodeId;
 use stratavore_raft::Handle;
 use tokio::sync::watch;
 
-/// How long a node without a quorum waits for one after being told that it was removed. That is longer than the other members
-/// need to restart all at once. A quorum must also last this long before the reports are dismissed as false.
+/// After a report, a node that has no quorum waits this long for a quorum before it stops. This is longer than the other members
+/// need to restart, even if they all restart at once. A quorum must also last this long before the reports are dismissed as
+/// false.
 const QUORUM_WAIT: Duration = Duration::from_secs(15);
 
 /// The interval between checks while some node reports the removal.
@@ -21,27 +23,28 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why this node considers itself removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RemovalSource {
+pub(crate) enum RemovalReason {
     /// The removal is certain. The text gives the evidence.
     Removed(String),
-    /// These nodes report the removal, this node has no quorum, and the remaining members do not respond. The
-    /// cluster may have been recovered without this node, which may then hold the only copy of the earlier
-    /// state.
+    /// The given nodes report the removal, this node has no quorum, and the remaining members do not respond. The cluster might
+    /// have been recovered without this node. In that case, this node might hold the only copy of the state from before the
+    /// recovery.
     LeftBehind(BTreeSet<NodeId>),
 }
 
-/// The nodes that say that this node's key was removed.
+/// Collects the reports, and decides when this node must stop.
 #[derive(Debug, Clone)]
-pub(crate) struct Removal {
+pub(crate) struct RemovalDetector {
+    /// The nodes that have refused this node's key as revoked.
     reporters: watch::Sender<BTreeSet<NodeId>>,
 }
 
-impl Removal {
+impl RemovalDetector {
     pub(crate) fn new() -> Self {
         Self { reporters: watch::Sender::new(BTreeSet::new()) }
     }
 
-    /// Records that `node`, which has authenticated, refused this node's key as revoked.
+    /// Records that `node` refused this node's key as revoked. The caller must have verified the identity of `node`.
     pub(crate) fn record_report(&self, node: NodeId) {
         self.reporters.send_if_modified(|reporters| reporters.insert(node));
     }
@@ -52,25 +55,25 @@ impl Removal {
     }
 
     /// Waits until this node must stop because it was removed.
-    pub(crate) async fn wait_until_removed(&self, raft: Handle) -> RemovalSource {
-        let mut is_removed = raft.removed();
-        let left_raft = async {
-            // An error means that raft has ended, which is reported elsewhere.
+    pub(crate) async fn wait_until_removed(&self, raft: Handle) -> RemovalReason {
+        let mut is_removed = raft.subscribe_to_removal();
+        let left_membership = async {
+            // An error means that Raft has shut down. Other code handles that, so this future never completes.
             if is_removed.wait_for(|removed| *removed).await.is_err() {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
-            source = self.confirmed_by_peers(&raft) => source,
-            () = left_raft => RemovalSource::Removed("it is no longer in the raft membership".to_owned()),
+            reason = self.wait_until_reports_are_believed(&raft) => reason,
+            () = left_membership => RemovalReason::Removed("it is no longer in the raft membership".to_owned()),
         }
     }
 
     /// Waits until other nodes report the removal and this node has no quorum that would contradict them.
-    async fn confirmed_by_peers(&self, raft: &Handle) -> RemovalSource {
+    async fn wait_until_reports_are_believed(&self, raft: &Handle) -> RemovalReason {
         let mut reporters = self.reporters.subscribe();
         let mut warned_about = BTreeSet::new();
-        let (mut with_quorum_since, mut alone_since) = (None, None);
+        let (mut with_quorum_since, mut without_quorum_since) = (None, None);
         loop {
             // This cannot fail, because `self` owns the sender.
             let reported_by = reporters
@@ -78,11 +81,11 @@ impl Removal {
                 .await
                 .map(|reporters| reporters.clone())
                 .unwrap_or_default();
-            // Fresh means that this node's state was confirmed recently, which takes a quorum.
+            // *Fresh* means that this node's state was recently confirmed to be up to date. That is only possible with a quorum.
             if raft.is_fresh() {
-                alone_since = None;
+                without_quorum_since = None;
                 // A node that is really being removed still hears from the leader for a moment, so dismiss
-                // the reports only after a lasting quorum.
+                // the reports only after the quorum has lasted for `QUORUM_WAIT`.
                 if with_quorum_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_WAIT {
                     with_quorum_since = None;
                     self.reporters.send_replace(BTreeSet::new());
@@ -94,11 +97,12 @@ impl Removal {
             } else {
                 with_quorum_since = None;
                 let voters = raft.membership().voters().collect();
+                // The reporters refuse this node. If the other voters are too few for a quorum, waiting for one is pointless.
                 if no_quorum_is_left(&voters, &reported_by) {
-                    return RemovalSource::Removed(format!("{} say so", format_nodes(&reported_by)));
+                    return RemovalReason::Removed(format!("{} say so", format_nodes(&reported_by)));
                 }
-                if alone_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_WAIT {
-                    return RemovalSource::LeftBehind(reported_by);
+                if without_quorum_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_WAIT {
+                    return RemovalReason::LeftBehind(reported_by);
                 }
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -109,12 +113,14 @@ impl Removal {
 fn warn_of_false_report(node: NodeId) {
     tracing::warn!(
         %node,
-        "that node reports this one as removed, but this one has a quorum and keeps running: the other was recovered \
-         alone into a new incarnation; stop it, and let it join again with an empty directory"
+        "another node reports that this node was removed, but this node has a quorum and keeps running. The other node \
+         was recovered on its own and has split off from the cluster. Stop the other node, and let it join again with \
+         an empty data directory"
     );
 }
 
-/// Whether the voters that do not report the removal are too few for a quorum. This node counts as one of them, if it is a voter.
+/// Whether too few voters remain for a quorum once the `reporters` are left out. If this node is a voter, it counts among the
+/// remaining voters.
 pub(crate) fn no_quorum_is_left(voters: &BTreeSet<NodeId>, reporters: &BTreeSet<NodeId>) -> bool {
     voters.difference(reporters).count() <= voters.len() / 2
 }
@@ -129,23 +135,26 @@ pub(crate) fn format_nodes(nodes: &BTreeSet<NodeId>) -> String {
 mod tests {
     use super::*;
 
-    fn set(ids: &[u64]) -> BTreeSet<NodeId> {
+    fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId).collect()
     }
 
     #[test]
-    fn p1_one_of_three_cannot_remove_the_others_and_two_can() {
-        assert!(!no_quorum_is_left(&set(&[1, 2, 3]), &set(&[2])));
-        assert!(no_quorum_is_left(&set(&[1, 2, 3]), &set(&[1, 2])));
-        assert!(!no_quorum_is_left(&set(&[1, 2, 3, 4, 5]), &set(&[1, 2])));
-        assert!(no_quorum_is_left(&set(&[1, 2, 3, 4, 5]), &set(&[1, 2, 3])));
-        assert!(no_quorum_is_left(&set(&[1, 2]), &set(&[1])), "one of two is no quorum");
-        assert!(!no_quorum_is_left(&set(&[1, 2, 3]), &set(&[2, 7, 8])), "reports of non-voters do not count");
+    fn p1_a_removal_is_certain_only_if_too_few_voters_remain_for_a_quorum() {
+        assert!(!no_quorum_is_left(&nodes(&[1, 2, 3]), &nodes(&[2])));
+        assert!(no_quorum_is_left(&nodes(&[1, 2, 3]), &nodes(&[1, 2])));
+        assert!(!no_quorum_is_left(&nodes(&[1, 2, 3, 4, 5]), &nodes(&[1, 2])));
+        assert!(no_quorum_is_left(&nodes(&[1, 2, 3, 4, 5]), &nodes(&[1, 2, 3])));
+        assert!(no_quorum_is_left(&nodes(&[1, 2]), &nodes(&[1])), "one of two is no quorum");
+        assert!(
+            !no_quorum_is_left(&nodes(&[1, 2, 3]), &nodes(&[2, 7, 8])),
+            "reports of non-voters do not count"
+        );
     }
 
     #[test]
-    fn nodes_are_named() {
-        assert_eq!(format_nodes(&set(&[3])), "node 3");
-        assert_eq!(format_nodes(&set(&[2, 1])), "nodes 1, 2");
+    fn node_ids_are_formatted_in_singular_and_plural() {
+        assert_eq!(format_nodes(&nodes(&[3])), "node 3");
+        assert_eq!(format_nodes(&nodes(&[2, 1])), "nodes 1, 2");
     }
 }

@@ -1,7 +1,10 @@
-//! Maintains `removed-keys`, an append-only file in the data directory with one line for every key that was
-//! removed from the cluster. A backup does not know of later removals, so the operator passes this file to
-//! `stratavored restore` to keep those keys out (rule P30 in docs/protocol.md). A line holds the hash of the public
-//! key (SPKI) in hex, a space, and the key's former owner.
+//! Maintains `removed-keys`, an append-only file in the data directory. The file has one line for every public key that was
+//! removed from the cluster, which means that its owner (a user, host or node) can no longer authenticate with it. A backup still
+//! contains the keys that were removed after it was taken. The operator therefore passes this file to `stratavored restore`, so
+//! that those keys stay removed (rule P30 in docs/protocol.md).
+//!
+//! A line holds the hash of the public key in hex, a space, and the key's former owner. The code calls the hash `spki`, after the
+//! key's encoding (SubjectPublicKeyInfo).
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -19,9 +22,9 @@ use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
 /// The file's name in the data directory.
-pub(crate) const FILE: &str = "removed-keys";
+pub(crate) const FILE_NAME: &str = "removed-keys";
 
-/// The most bytes that are read. A line has about a hundred, so no real file comes near this.
+/// The maximum number of bytes that [`read`] reads. A line has about a hundred bytes, so no real file comes near this limit.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// The hash of a removed public key, and its former owner.
@@ -32,50 +35,52 @@ pub(crate) type RemovedKey = (SpkiHash, Actor);
 /// # Errors
 /// The existing file cannot be read.
 pub(crate) fn start(tasks: &Tasks, raft: Handle, data_dir: &Path) -> Result<(), Failure> {
-    let removed = RemovedKeys::open(raft, data_dir)
+    let recorder = Recorder::open(raft, data_dir)
         .map_err(|error| Failure::generic("cannot read the list of removed keys", &error))?;
-    tasks.spawn(TaskKind::RemovedKeys, removed.run(tasks.token().clone()));
+    tasks.spawn(TaskKind::RemovedKeys, recorder.run(tasks.cancellation_token().clone()));
     Ok(())
 }
 
-struct RemovedKeys {
+/// Copies removed keys from the replicated state to the file.
+struct Recorder {
     raft: Handle,
     path: PathBuf,
     /// The keys that the file already has.
     written: BTreeSet<SpkiHash>,
 }
 
-impl RemovedKeys {
-    /// Opens the file in `data_dir`. A key whose line is damaged is written again.
+impl Recorder {
+    /// Reads the file in `data_dir`, if it exists. Damaged lines are skipped, so [`Self::run`] writes their keys again.
     fn open(raft: Handle, data_dir: &Path) -> io::Result<Self> {
-        let path = data_dir.join(FILE);
+        let path = data_dir.join(FILE_NAME);
         let text = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => read?,
+            result => result?,
         };
-        let written = complete_lines(&text).lines().filter_map(parse).map(|(spki, _)| spki).collect();
+        let written = complete_lines(&text).lines().filter_map(parse_line).map(|(spki, _)| spki).collect();
         Ok(Self { raft, path, written })
     }
 
-    /// Runs until cancelled. Failed writes are retried: nothing in the node depends on them at that moment.
+    /// Runs until cancelled. A failed write does not stop the node, because only a later restore needs the file. The write is
+    /// retried after the next change of the replicated state.
     async fn run(mut self, stop: CancellationToken) -> Result<(), Infallible> {
-        let mut applied = self.raft.applied();
+        let mut applied_index = self.raft.subscribe_to_applied_index();
         loop {
             let unwritten = self.raft.read(|state| {
                 let removed = state.keys().filter(|key| key.removed && !self.written.contains(&key.spki));
                 removed.map(|key| (key.spki, key.identity.clone())).collect::<Vec<_>>()
             });
             if !unwritten.is_empty() {
-                let (path, text) = (self.path.clone(), render(&unwritten));
+                let (path, text) = (self.path.clone(), format_lines(&unwritten));
                 let appended = tokio::task::spawn_blocking(move || append(&path, &text));
                 match appended.await.map_err(io::Error::other).flatten() {
                     Ok(()) => self.written.extend(unwritten.into_iter().map(|(spki, _)| spki)),
                     Err(error) => tracing::warn!(%error, "a removed key could not be recorded; retrying"),
                 }
             }
-            // This pauses briefly and then waits for a change of the state. So a key that is removed just before the
-            // cluster is lost may be missing from the file.
-            if !changes::next(&mut applied, &stop).await {
+            // This call sleeps briefly before it waits for a change of the replicated state. Because of that delay, a key that is
+            // removed just before all nodes fail might be missing from the file.
+            if !changes::wait_for_change(&mut applied_index, &stop).await {
                 return Ok(());
             }
         }
@@ -85,26 +90,32 @@ impl RemovedKeys {
 /// Reads the distinct keys from a `removed-keys` file. An incomplete last line is ignored.
 ///
 /// # Errors
-/// The file cannot be read, or a complete line is not in our format: a wrong file must not pass for an empty list.
+/// The file cannot be read, or a complete line is malformed. Malformed lines are not skipped, because an unrelated file would
+/// then look like an empty list.
 pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
-    let failed = |error: &io::Error| {
-        Failure::saying(
+    let read_failure = |error: &io::Error| {
+        Failure::from_message(
             Code::Usage,
             format!("cannot read {}: {error}", path.display()),
-            format!("name the `{FILE}` file of a node of the old cluster, or leave --removed-keys out"),
+            format!("name the `{FILE_NAME}` file of a node of the old cluster, or leave --removed-keys out"),
         )
     };
     let mut text = String::new();
-    let file = File::open(path).map_err(|error| failed(&error))?;
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| failed(&error))?;
+    let file = File::open(path).map_err(|error| read_failure(&error))?;
+    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| read_failure(&error))?;
     let mut seen = BTreeSet::new();
     let mut keys = Vec::new();
-    for (number, line) in (1..).zip(complete_lines(&text).lines()).filter(|(_, line)| !line.is_empty()) {
-        let Some((spki, identity)) = parse(line) else {
-            return Err(Failure::saying(
+    for (line_number, line) in (1..).zip(complete_lines(&text).lines()).filter(|(_, line)| !line.is_empty()) {
+        let Some((spki, identity)) = parse_line(line) else {
+            return Err(Failure::from_message(
                 Code::Usage,
-                format!("{} is not a removed-keys file: line {number} is not `KEY IDENTITY`", path.display()),
-                format!("name the `{FILE}` file of a node of the old cluster, or leave --removed-keys out"),
+                format!(
+                    "{} is not a removed-keys file: line {line_number} is not `KEY IDENTITY`",
+                    path.display()
+                ),
+                format!(
+                    "name the `{FILE_NAME}` file of a node of the old cluster, or leave --removed-keys out"
+                ),
             ));
         };
         if seen.insert(spki) {
@@ -118,18 +129,18 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
 /// restore has them too.
 ///
 /// # Errors
-/// The file system refused.
+/// The file cannot be written.
 pub(crate) fn create(data_dir: &Path, keys: &[RemovedKey]) -> io::Result<()> {
-    append(&data_dir.join(FILE), &render(keys))
+    append(&data_dir.join(FILE_NAME), &format_lines(keys))
 }
 
-fn render(keys: &[RemovedKey]) -> String {
-    let line =
+fn format_lines(keys: &[RemovedKey]) -> String {
+    let format_line =
         |(spki, identity): &RemovedKey| format!("{} {identity}\n", data_encoding::HEXLOWER.encode(spki));
-    keys.iter().map(line).collect()
+    keys.iter().map(format_line).collect()
 }
 
-fn parse(line: &str) -> Option<RemovedKey> {
+fn parse_line(line: &str) -> Option<RemovedKey> {
     let (spki, identity) = line.split_once(' ')?;
     let spki = data_encoding::HEXLOWER.decode(spki.as_bytes()).ok()?;
     Some((spki.try_into().ok()?, identity.parse().ok()?))
@@ -140,8 +151,8 @@ fn complete_lines(text: &str) -> &str {
     &text[..text.rfind('\n').map_or(0, |end| end + 1)]
 }
 
-/// Appends `text`. An incomplete last line, left by a crash or a failed write, is cut off first: it would otherwise become part of a
-/// malformed line, for which [`read`] rejects the whole file.
+/// Appends `text`. If a crash or a failed write has left an incomplete last line, that line is cut off first. Otherwise it would
+/// merge with the new text into a malformed line, and [`read`] would reject the whole file.
 fn append(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
     let mut existing = String::new();
@@ -163,18 +174,18 @@ mod tests {
     }
 
     #[test]
-    fn p30_what_is_appended_is_read_and_a_torn_line_is_not() {
+    fn p30_appended_keys_are_read_and_an_incomplete_last_line_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(FILE_NAME);
         create(dir.path(), &[key(1), key(2)]).unwrap();
-        append(&path, &render(&[key(2), key(3)])).unwrap();
+        append(&path, &format_lines(&[key(2), key(3)])).unwrap();
         append(&path, "0404").unwrap();
         assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3)]);
-        append(&path, &render(&[key(4)])).unwrap();
-        assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3), key(4)], "the torn line is cut off");
+        append(&path, &format_lines(&[key(4)])).unwrap();
+        assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3), key(4)], "the incomplete line is cut off");
         append(&path, "0505\n").unwrap();
-        let wrong = read(&path).unwrap_err();
-        assert!(wrong.message().contains("line 6"), "{wrong}");
+        let failure = read(&path).unwrap_err();
+        assert!(failure.message().contains("line 6"), "{failure}");
         assert_eq!(read(&dir.path().join("none")).unwrap_err().code, Code::Usage);
     }
 }

@@ -1,5 +1,6 @@
-//! The leader's loop for budgets, which limit spending per day, week or month. It starts a budget's next
-//! period when the current one ends, and trims old spending records so that their table stays bounded.
+//! The leader's loop for budgets, which limit the spending on AI models per day, week or month. The loop renews each budget, that
+//! is, starts its next period, when the current period ends. It also trims the table of *charges* (the records of each day's
+//! spending), so that the table stays bounded.
 
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use crate::leader::Term;
 use crate::spending::calendar;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Deciding whether to trim reads the whole table, so only one check in this many does it.
+/// Deciding whether to trim means reading the whole table, so it is done only once in this many checks.
 const CHECKS_PER_TRIM: u32 = 150;
-/// Keeps this many daily lines of the bill. Older lines are merged into sums for each project.
-const TRIM: TrimSpending = TrimSpending { charges_kept: 250_000 };
+/// The command that trims the table. It keeps the newest `charges_kept` charges, and merges the older charges into sums for each
+/// project.
+const TRIM_COMMAND: TrimSpending = TrimSpending { charges_kept: 250_000 };
 
 /// Runs until this node's term as leader ends.
 pub(super) async fn run(term: Term, stop: CancellationToken) {
@@ -23,17 +25,20 @@ pub(super) async fn run(term: Term, stop: CancellationToken) {
             return;
         }
         let now = term.now();
-        let due: Vec<_> = term.raft.read(|state| {
-            let trim = (check_number == 0 && TRIM.is_due(state)).then_some(Command::TrimSpending(TRIM));
-            calendar::renewals(state, now.max(state.now()))
+        let due_commands: Vec<_> = term.raft.read(|state| {
+            let trim = (check_number == 0 && TRIM_COMMAND.is_due(state))
+                .then_some(Command::TrimSpending(TRIM_COMMAND));
+            // `now` is the time according to this leader. The time in the replicated state never goes back, so it can be ahead of
+            // `now`.
+            calendar::due_renewals(state, now.max(state.now()))
                 .into_iter()
                 .map(Command::RenewBudgets)
                 .chain(trim)
                 .collect()
         });
-        for command in due {
+        for command in due_commands {
             if let Err(error) = term.propose(command).await {
-                tracing::info!(%error, "the renewal or trimming of budgets was not committed");
+                tracing::info!(%error, "the command to renew budgets or trim charges was not committed");
             }
         }
     }

@@ -1,6 +1,6 @@
-//! The leader's loop that replaces the cluster's CA after a node was removed. The removed node still has the
-//! CA's private key and could issue any certificate (rule P18 in docs/protocol.md). The leader waits until
-//! that node has left the Raft membership, because otherwise Raft would replicate the new key to it.
+//! Replaces the cluster's certificate authority (CA) after a node was removed. The removed node still has the CA's private key
+//! and could issue any certificate (rule P18 in docs/protocol.md). This loop runs on the leader. It waits until the removed node
+//! has left the Raft membership, because otherwise Raft would replicate the new key to that node.
 
 use std::time::Duration;
 
@@ -11,53 +11,56 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// The CA is replaced only when two checks in a row find a replacement due. Within this interval a removed
-/// node loses its open connections, over which it could ask for the state.
+/// The time between checks. The CA is replaced only after two checks in a row have found that it needs replacing. The delay gives
+/// a removed node's open connections time to be closed. Over those connections, the node could fetch the replicated state, which
+/// will contain the new key.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// If a new CA is needed and none of the Raft `members` is a removed node, returns `ca_lost_at`. That is the
-/// log index of the removal that exposed the CA's key.
-fn pending_rotation(state: &State, mut members: impl Iterator<Item = NodeId>) -> Option<u64> {
-    let lost_at = state.cluster()?.ca_lost_at;
-    let is_registered = |node: NodeId| state.node(node).is_some_and(|node| !node.removed);
-    (lost_at != 0 && members.all(is_registered)).then_some(lost_at)
+/// If the CA should be replaced now, returns the log index of the node removal that exposed the CA's key. Returns `None` if the
+/// key is not exposed, or if one of the Raft `members` is a removed or unknown node.
+fn pending_replacement(state: &State, mut members: impl Iterator<Item = NodeId>) -> Option<u64> {
+    // `ca_lost_at` is the log index of that removal, or 0 if no removed node has the current key.
+    let exposed_at = state.cluster()?.ca_lost_at;
+    let is_known_and_not_removed = |node: NodeId| state.node(node).is_some_and(|node| !node.removed);
+    (exposed_at != 0 && members.all(is_known_and_not_removed)).then_some(exposed_at)
 }
 
-/// Runs until this node's term as leader ends.
+/// Runs until this node's term as leader ends. `term` gives access to Raft during that term.
 pub(crate) async fn run(term: Term, stop: CancellationToken) {
-    let mut previous = None;
+    let mut previously_pending = None;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         let members = term.raft.membership().members;
-        let due = term.raft.read(|state| pending_rotation(state, members.iter().map(|member| member.node)));
-        if let Some(lost_at) = due.filter(|_| due == previous) {
-            rotate_ca(&term, lost_at).await;
+        let pending =
+            term.raft.read(|state| pending_replacement(state, members.iter().map(|member| member.node)));
+        if let Some(exposed_at) = pending.filter(|_| pending == previously_pending) {
+            replace_ca(&term, exposed_at).await;
         }
-        previous = due;
+        previously_pending = pending;
     }
 }
 
-async fn rotate_ca(term: &Term, lost_at: u64) {
-    let Some(cluster) = term.raft.read(|state| state.cluster().map(|cluster| cluster.id)) else { return };
+async fn replace_ca(term: &Term, exposed_at: u64) {
+    let Some(cluster_id) = term.raft.read(|state| state.cluster().map(|cluster| cluster.id)) else { return };
     let now_seconds = term.now().0 / 1000;
-    let ca = match Ca::generate(cluster.as_str(), now_seconds) {
+    let ca = match Ca::generate(cluster_id.as_str(), now_seconds) {
         Ok(ca) => ca,
-        Err(error) => return tracing::error!(%error, "the cluster's CA cannot be changed"),
+        Err(error) => return tracing::error!(%error, "cannot generate a new CA for the cluster"),
     };
     let (ca_cert_der, ca_key_der) =
         (ca.certificate_der().to_vec(), SecretBytes::new(ca.key_pkcs8_der().to_vec()));
-    match term.propose(Command::ChangeCa(ChangeCa { lost_at, ca_cert_der, ca_key_der })).await {
+    match term.propose(Command::ChangeCa(ChangeCa { lost_at: exposed_at, ca_cert_der, ca_key_der })).await {
         Ok(applied) => match applied.reply.into_result() {
             Ok(_) => {
                 tracing::info!("the cluster's CA was replaced, because a removed node has the old CA's key")
             }
-            Err(refused) => tracing::info!(%refused, "the cluster's CA stays for now"),
+            Err(refused) => tracing::info!(%refused, "the replacement of the cluster's CA was refused"),
         },
         Err(error) => {
-            tracing::info!(%error, "the change of the cluster's CA may not have been committed")
+            tracing::info!(%error, "the replacement of the cluster's CA might not have been committed")
         }
     }
 }
@@ -73,7 +76,7 @@ mod tests {
 
     use super::*;
 
-    fn state(ca_lost_at: u64, removed: &[u64]) -> State {
+    fn build_state(ca_lost_at: u64, removed: &[u64]) -> State {
         let cluster = Row::Cluster(Arc::new(ClusterRecord {
             id: "0123456789abcdef".parse().unwrap(),
             incarnation: Incarnation { n: 1, nonce: [0; 16] },
@@ -107,14 +110,14 @@ mod tests {
         State::from_rows(std::iter::once(cluster).chain((1..=3).map(node)))
     }
 
-    fn pending_rotation_with(ca_lost_at: u64, removed: &[u64], members: &[u64]) -> Option<u64> {
-        pending_rotation(&state(ca_lost_at, removed), members.iter().copied().map(NodeId))
+    fn pending_replacement_with(ca_lost_at: u64, removed: &[u64], members: &[u64]) -> Option<u64> {
+        pending_replacement(&build_state(ca_lost_at, removed), members.iter().copied().map(NodeId))
     }
 
     #[test]
     fn p18_the_ca_changes_when_no_removed_node_is_a_member() {
-        assert_eq!(pending_rotation_with(0, &[], &[1, 2, 3]), None, "nobody was removed");
-        assert_eq!(pending_rotation_with(7, &[3], &[1, 2, 3]), None, "it would be sent the new key");
-        assert_eq!(pending_rotation_with(7, &[3], &[1, 2]), Some(7));
+        assert_eq!(pending_replacement_with(0, &[], &[1, 2, 3]), None, "no node was removed");
+        assert_eq!(pending_replacement_with(7, &[3], &[1, 2, 3]), None, "node 3 would receive the new key");
+        assert_eq!(pending_replacement_with(7, &[3], &[1, 2]), Some(7));
     }
 }

@@ -1,10 +1,14 @@
-//! Decides how the leader answers a host's request to renew its lease, and gives the lease timers in
-//! `lease.rs` their view of the replicated state. There is no I/O and no clock here, so the simulation runs
-//! the same code.
+//! Decides how the leader answers a host's request to renew its *lease*, the time for which the host counts as alive. This module
+//! also supplies the lease timers in `lease.rs` with the facts that they need from the replicated state. There is no I/O and no
+//! clock here, so the simulation tests run the same code.
 //!
-//! A *grant* extends the lease. A *fence* is the leader's committed declaration that runners of a silent host
-//! are dead; it *covers* the runners that it names. A *host epoch* lasts from a host's admission to its next
-//! fence, and only the current one can be renewed (rule P3 in docs/protocol.md).
+//! A *runner* is a command that the cluster runs on a host. A host that loses contact with the leader stops each runner at that
+//! runner's *deadline*, so that the runner can start elsewhere. A *grant* is the answer that extends the lease and postpones the
+//! deadlines.
+//!
+//! A *fence* is the leader's committed declaration that runners of a silent host are dead; it *covers* the runners that it names.
+//! A *host epoch* begins when the cluster accepts a host's connection, and ends with the next fence or reboot. A lease can be
+//! renewed only within the host's current host epoch (rule P3 in docs/protocol.md).
 
 use stratavore_model::command::HostReachable;
 use stratavore_model::query::{self, Coverable, GrantTerms};
@@ -15,53 +19,59 @@ use crate::convert::id;
 use crate::leader::idle;
 use crate::leader::lease::{HostView, LeaseState, Leases, Moment, Renewal, RenewalAnswer};
 
-/// The answer that is sent to the agent.
+/// The answer that is sent to the host agent, the daemon on the host.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RenewalReply {
     Grant(v1::Grant),
     Refused(v1::Refused),
 }
 
-/// The answer to one renewal, and the commands that the leader must propose because of it.
+/// The answer to one renewal, and the Raft commands that the leader must propose because of the renewal.
 #[derive(Debug, Default)]
 pub struct RenewalDecision {
-    /// Marks an unreachable host as reachable again. Must be proposed before the answer is sent.
-    pub reachable: Option<Command>,
-    /// `None` while the outcome of a proposed fence is unknown: the leader may then neither grant nor refuse
-    /// (rule P7).
+    /// A command that marks an unreachable host as reachable again. It must be proposed before the answer is sent.
+    pub mark_reachable: Option<Command>,
+    /// `None` while the outcome of a proposed fence is unknown, because the leader must then neither grant nor refuse (rule P7).
     pub answer: Option<RenewalReply>,
-    /// A command to propose after the answer is sent.
+    /// A command to propose after the answer is sent. It records that the host's runners have normal deadlines again, after a
+    /// time with longer deadlines or none.
     pub follow_up: Option<Command>,
 }
 
-/// Decides a renewal. `state` is the applied state at index `at`. After the renewal has arrived, a majority
-/// must confirm that this node still leads, and only then may the caller read the state (rule P5).
-/// `idle_per_second` is the setting `daemon.idle_renewals_per_second`.
+/// Decides how to answer a renewal, and updates the lease timers in `leases`.
+///
+/// Between receiving the renewal and reading `state`, the caller must have a majority of the nodes confirm that this node is
+/// still the leader (rule P5). `applied_index` is the Raft log index of `state`.
+///
+/// `idle_renewals_per_second` is the total rate of renewals that the leader aims for from hosts without runners.
 pub fn decide_renewal(
     leases: &mut Leases,
     state: &State,
-    at: u64,
+    applied_index: u64,
     host: HostId,
     renewal: v1::Renewal,
-    received: Moment,
-    idle_per_second: u32,
+    received_at: Moment,
+    idle_renewals_per_second: u32,
 ) -> RenewalDecision {
-    let Some(claimed_epoch) = renewal.host_epoch.map(id::epoch_of) else {
+    let Some(claimed_epoch) = renewal.host_epoch.map(id::epoch_from_proto) else {
         return RenewalDecision {
             answer: Some(RenewalReply::Refused(fenced_refusal(state, host))),
             ..RenewalDecision::default()
         };
     };
-    let (terms, unreachable) = terms_of(state, host, &renewal);
-    // A *bounding* grant shortens the deadlines of the host's runners, and carries a `phase` other than 0. The
-    // agent repeats that number here once every runner has the shorter deadline.
+    let (terms, is_unreachable) = grant_terms_for(state, host, &renewal);
+    // A grant can give the runners longer deadlines than normal, or none (see `widen_ms` and `unbounded` below). When that is no
+    // longer needed, the leader sends *bounding* grants, which bring the deadlines back to normal. Each series of such grants has
+    // a nonzero number, the `phase`. The host agent sends it back as `bounded_phase` once all its runners have normal deadlines.
     let bounded_phase = renewal.bounded_phase;
-    let request = Renewal { host, host_epoch: claimed_epoch, bounded_phase, at, received, terms };
+    let request =
+        Renewal { host, host_epoch: claimed_epoch, bounded_phase, applied_index, received_at, terms };
     let (answer, follow_up) = leases.on_renewal(&request);
     match answer {
-        // `unbounded` grants a lease without end to a cluster's only host. `widen_ms` lengthens a lease during maintenance.
+        // `unbounded` means that the runners get no deadlines, because the cluster has no other host that could replace them.
+        // `widen_ms` is the time that is added to the lease and the deadlines during a planned downtime of the Raft nodes.
         RenewalAnswer::Grant { unbounded, phase, widen_ms } => RenewalDecision {
-            reachable: unreachable
+            mark_reachable: is_unreachable
                 .then_some(Command::HostReachable(HostReachable { host, host_epoch: claimed_epoch })),
             answer: Some(RenewalReply::Grant(v1::Grant {
                 renewal: Some(renewal),
@@ -69,7 +79,7 @@ pub fn decide_renewal(
                 bounding: phase != 0,
                 widen_ms,
                 phase,
-                idle_renew_ms: idle::renew_ms(state, host, idle_per_second),
+                idle_renew_ms: idle::renewal_interval_ms(state, host, idle_renewals_per_second),
             })),
             follow_up,
         },
@@ -82,11 +92,11 @@ pub fn decide_renewal(
     }
 }
 
-/// Returns what the host may be granted, and whether it is marked unreachable. The terms are `None` unless
-/// the renewal names the host's current host epoch and boot.
-fn terms_of(state: &State, host: HostId, renewal: &v1::Renewal) -> (Option<GrantTerms>, bool) {
+/// Returns the terms on which the host's lease can be renewed, and whether the host is marked unreachable. The terms are `None`
+/// unless the renewal names the host's current host epoch and its current boot id.
+fn grant_terms_for(state: &State, host: HostId, renewal: &v1::Renewal) -> (Option<GrantTerms>, bool) {
     let Some(record) = state.host(host) else { return (None, false) };
-    let claimed_epoch = renewal.host_epoch.map(id::epoch_of);
+    let claimed_epoch = renewal.host_epoch.map(id::epoch_from_proto);
     if claimed_epoch.is_none() || claimed_epoch != record.host_epoch || renewal.boot_id != record.boot_id {
         return (None, false);
     }
@@ -97,40 +107,49 @@ fn terms_of(state: &State, host: HostId, renewal: &v1::Renewal) -> (Option<Grant
     }
 }
 
-/// Builds the refusal for a host whose host epoch has ended. It lists the runners that the agent must kill
-/// before the host is admitted again (rule P3).
+/// Builds the refusal for a host whose host epoch has ended. It lists the runners that the host agent must kill
+/// before the host is accepted again (rule P3).
 pub(crate) fn fenced_refusal(state: &State, host: HostId) -> v1::Refused {
     let covered = state.host(host).map(|record| record.covered.clone()).unwrap_or_default();
-    let to_message = |(runner, epoch): (stratavore_model::RunnerId, Epoch)| v1::RunnerEpoch {
+    // This `epoch` is not a host epoch. It identifies one start of the runner.
+    let to_proto = |(runner, epoch): (stratavore_model::RunnerId, Epoch)| v1::RunnerEpoch {
         runner: runner.to_string(),
-        epoch: Some(id::epoch(epoch)),
+        epoch: Some(id::epoch_to_proto(epoch)),
     };
     v1::Refused {
         code: "fenced".to_owned(),
         message: "the host epoch has ended: stop the fenced runners, then connect again".to_owned(),
-        covered: covered.into_iter().map(to_message).collect(),
+        covered: covered.into_iter().map(to_proto).collect(),
     }
 }
 
-/// Returns what the lease timers need to know about a host. After a reboot, runners of an earlier boot may
-/// still be alive. A view can name only one such boot, so each further one gets an extra view (rule P8).
-fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + use<> {
-    let boots = query::earlier_boots(state, host);
+/// Returns what the lease timers need to know about a host, normally as a single view.
+///
+/// A host that reports a new boot id has probably rebooted, but it might be a clone of a machine that is still running. The
+/// timers therefore also track each earlier boot whose runners might be alive (rule P8). An earlier boot is identified by the
+/// host epoch that it had. A view has room for only one earlier boot, so each further boot gets an extra view.
+fn host_views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + use<> {
+    let earlier_boot_epochs = query::earlier_boot_epochs(state, host);
     let view = HostView {
         host: host.id,
-        live: host.host_epoch,
-        ready: host.state == HostState::Ready,
-        fenced: host.fenced,
-        rebooted: boots.first().copied().or_else(|| host.rebooted.map(|reboot| reboot.old)),
-        unlisted: host.unlisted,
+        current_epoch: host.host_epoch,
+        is_reachable: host.state == HostState::Ready,
+        fenced_epoch: host.fenced,
+        // `reboot.old` is the host epoch from before the latest reboot.
+        earlier_boot_epoch: earlier_boot_epochs
+            .first()
+            .copied()
+            .or_else(|| host.rebooted.map(|reboot| reboot.old)),
+        // Whether the host has yet to report its runners since the cluster was restored or recovered.
+        is_runner_list_missing: host.unlisted,
         ttl_ms: host.lease.ttl_ms,
     };
-    let extra_views = boots.into_iter().skip(1).map(move |old| HostView {
-        live: None,
-        ready: false,
-        fenced: None,
-        rebooted: Some(old),
-        unlisted: false,
+    let extra_views = earlier_boot_epochs.into_iter().skip(1).map(move |boot_epoch| HostView {
+        current_epoch: None,
+        is_reachable: false,
+        fenced_epoch: None,
+        earlier_boot_epoch: Some(boot_epoch),
+        is_runner_list_missing: false,
         ..view
     });
     std::iter::once(view).chain(extra_views)
@@ -138,23 +157,25 @@ fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + u
 
 impl LeaseState for State {
     fn hosts(&self) -> Vec<HostView> {
-        let mut all = Vec::with_capacity(Self::hosts(self).len());
-        Self::hosts(self).for_each(|host| all.extend(views(self, host)));
-        all
+        let mut views = Vec::with_capacity(Self::hosts(self).len());
+        Self::hosts(self).for_each(|host| views.extend(host_views(self, host)));
+        views
     }
 
-    fn coverable(&self, host: HostId) -> Vec<Coverable> {
-        query::coverable(self, host)
+    /// The runners that a fence is allowed to cover once the host has been silent for long enough.
+    fn coverable_runners(&self, host: HostId) -> Vec<Coverable> {
+        query::coverable_runners(self, host)
     }
 
-    fn reboot_waiting(&self, host: HostId) -> Vec<Coverable> {
-        query::reboot_waiting(self, host)
+    fn runners_of_earlier_boots(&self, host: HostId) -> Vec<Coverable> {
+        query::runners_of_earlier_boots(self, host)
     }
 
-    fn waiting_for_boot(&self, host: HostId, old: Epoch) -> Vec<Coverable> {
-        query::waiting_for_boot(self, host, old)
+    fn runners_of_boot(&self, host: HostId, boot_epoch: Epoch) -> Vec<Coverable> {
+        query::runners_of_boot(self, host, boot_epoch)
     }
 
+    /// A runner's *hold* is how long it is allowed to run while its host has no contact with the leader.
     fn hold_max_ms(&self) -> u64 {
         self.cluster().map(|cluster| cluster.lease).unwrap_or_default().hold_max_ms
     }

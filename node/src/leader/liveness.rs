@@ -1,15 +1,18 @@
-//! The leader's task that answers hosts' lease renewals and acts when leases expire. [`Leases`] makes the
-//! decisions; this module supplies the time and the Raft calls.
+//! The leader's task that answers lease renewals and acts when leases expire. A *lease* is the time for which a host counts as
+//! present. The *host agent*, the daemon on each host, renews it periodically. [`Leases`] makes the decisions; this module
+//! supplies the time and the Raft calls.
 //!
-//! The leader grants a renewal only after a *quorum round*, in which a majority confirms that it still leads.
-//! The round must begin after the renewal arrived, and one round serves a whole batch (rule P5 in
-//! docs/protocol.md). When a host stays silent, the leader proposes a *fence*, which declares its runners
-//! dead (rule P7). Silence is timed per *host epoch*, the period from a host's admission to its next fence.
+//! The leader grants a renewal only after a *quorum round*, in which a majority of the nodes confirms that it still leads. The
+//! round must begin after the renewal arrived, and one round serves a whole batch of renewals (rule P5 in docs/protocol.md).
+//!
+//! When a host stays silent, the leader proposes a *fence*, which declares the host's *runners* (the user commands that it runs)
+//! dead (rule P7). A *host epoch* lasts from when the cluster admits a host until the host is next fenced. Each host epoch has
+//! its own silence timer.
 
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use stratavore_model::{COVERED_MAX, Command, Epoch, HostId, LeaseSettings, State};
+use stratavore_model::{Command, DEAD_RUNNERS_PER_ENTRY_MAX, Epoch, HostId, LeaseSettings, State};
 use stratavore_proto::v1;
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -17,108 +20,116 @@ use tokio_util::sync::CancellationToken;
 use crate::leader::Term;
 use crate::leader::judge::{RenewalDecision, RenewalReply, decide_renewal};
 use crate::leader::lease::{Leases, Moment};
-use crate::pace::Pace;
+use crate::pace::Pacer;
 use crate::peer::reply_to::ReplyTo;
 
-/// The most renewals that may wait for a quorum round: two for each agent that a node can serve.
+/// The most renewals that can wait for a quorum round: two for each host agent that a node can serve.
 const QUEUE_CAPACITY: usize = 2 * crate::link::LINKS_MAX;
 
 /// The most renewals that one round serves.
 const BATCH_MAX: usize = 4096;
 
-/// The shortest time between the starts of two rounds. A round costs the same for one renewal as for
-/// thousands, so a busy leader batches them; after an idle period it answers at once. The delay is harmless:
-/// a lease counts from when the agent sent the renewal, and this is a twentieth of the renewal period.
+/// The shortest time between the starts of two rounds. A round costs the same for one renewal as for thousands, so a busy leader
+/// batches renewals; after an idle period it answers at once. Delaying an answer by this pause is harmless. A lease counts from
+/// when the host agent sent the renewal, so a late answer does not lengthen it. The pause is also only a twentieth of the time
+/// between a host's renewals.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-/// The size limit of one Raft entry, counted in runners named by its commands. It equals the most runners that one
-/// fence may name. That many ids take a quarter of the byte limit of an entry (rule P23).
-const ENTRY_WEIGHT_MAX: usize = COVERED_MAX;
+/// The limit on the total *weight* of the Raft commands in one entry. Weight is a rough measure of size: a command weighs
+/// [`COMMAND_BASE_WEIGHT`], plus 1 for each runner that it names. The limit equals the most runners that one fence can name. That
+/// many runner ids take a quarter of the bytes that an entry is allowed to have (rule P23).
+const ENTRY_WEIGHT_MAX: usize = DEAD_RUNNERS_PER_ENTRY_MAX;
 
-/// The overhead of one command, expressed as a number of runners.
-const COMMAND_WEIGHT: usize = 16;
+/// The weight of a command that names no runner.
+const COMMAND_BASE_WEIGHT: usize = 16;
 
-/// How often the timers are checked per lease, so an expiry is noticed at most a twentieth of a lease late.
+/// How many times the timers are checked within one lease length. An expiry is thus noticed at most a twentieth of a lease late.
 const CHECKS_PER_LEASE: u32 = 20;
 
 /// A renewal at the leader, awaiting its answer.
-pub(crate) struct Request {
+pub(crate) struct RenewalRequest {
     pub(crate) host: HostId,
     pub(crate) renewal: v1::Renewal,
     pub(crate) received: Instant,
     pub(crate) reply: ReplyTo,
 }
 
-/// The lease timers of one Raft term, and the instant from which they count. To avoid deadlock, lock `leases`
-/// inside a read of the Raft state, and never read the state while holding the lock.
+/// The lease timers of one Raft term, and the instant from which they count.
+///
+/// Reading the Raft state takes a lock. To avoid deadlock, code that needs both locks must take the state's lock first, and then
+/// lock `leases`.
 struct TermTimers {
-    origin: Instant,
+    created_at: Instant,
     leases: StdMutex<Leases>,
 }
 
-fn locked<T>(mutex: &StdMutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &StdMutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The handle through which the rest of the node queues renewals and reads how long a host has been silent.
 #[derive(Clone)]
-pub(crate) struct Renewals {
+pub(crate) struct RenewalQueue {
     /// A weak reference, because the timers must be dropped when the term ends (rule P7).
     timers: Arc<StdMutex<Weak<TermTimers>>>,
     /// The receiving end of the queue. The task of the current term holds this lock while it runs.
-    requests: Arc<Mutex<mpsc::Receiver<Request>>>,
-    sender: mpsc::Sender<Request>,
+    requests: Arc<Mutex<mpsc::Receiver<RenewalRequest>>>,
+    sender: mpsc::Sender<RenewalRequest>,
 }
 
-impl Renewals {
+impl RenewalQueue {
     pub(crate) fn new() -> Self {
         let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
         Self { timers: Arc::default(), requests: Arc::new(Mutex::new(requests)), sender }
     }
 
-    /// Queues a renewal for this node to decide, if it leads. A full queue drops it: the agent sends the next one in two seconds.
-    pub(crate) fn submit(&self, request: Request) {
+    /// Queues a renewal for this node to decide, if this node is the leader. If the queue is full, the renewal is dropped; the
+    /// host agent sends another one two seconds later.
+    pub(crate) fn submit(&self, request: RenewalRequest) {
         self.sender.try_send(request).ok();
     }
 
-    /// How long the host epoch has been silent. `None` if this node does not lead or has no timer for it.
-    pub(crate) fn silence(&self, host: HostId, host_epoch: Epoch) -> Option<Duration> {
-        let timers = locked(&self.timers).upgrade()?;
-        let since = locked(&timers.leases).silent_since(host, host_epoch)?;
-        Some(timers.origin.elapsed().saturating_sub(since))
+    /// How long the host has been silent in this host epoch. `None` if this node does not lead or has no timer for the host
+    /// epoch.
+    pub(crate) fn silence_duration(&self, host: HostId, host_epoch: Epoch) -> Option<Duration> {
+        let timers = lock_ignoring_poison(&self.timers).upgrade()?;
+        let since = lock_ignoring_poison(&timers.leases).silent_since(host, host_epoch)?;
+        Some(timers.created_at.elapsed().saturating_sub(since))
     }
 }
 
 /// The task that runs for one term of this node as leader.
-pub(crate) struct Liveness {
+pub(crate) struct LivenessTask {
+    /// The Raft term, with the handle through which the task reads the state and proposes commands.
     term: Term,
-    renewals: Renewals,
+    renewals: RenewalQueue,
     lease_length: Duration,
     timers: Arc<TermTimers>,
-    /// The setting `daemon.idle_renewals_per_second`, from which the renewal period of idle hosts is derived.
-    idle_per_second: u32,
+    /// The setting `daemon.idle_renewals_per_second`, which is the total rate of renewals that the leader aims for from hosts
+    /// without runners. The answer to a renewal tells such a host how often to renew.
+    idle_renewals_per_second: u32,
 }
 
-impl Liveness {
-    pub(crate) fn new(term: Term, renewals: Renewals, idle_per_second: u32) -> Self {
+impl LivenessTask {
+    pub(crate) fn new(term: Term, renewals: RenewalQueue, idle_renewals_per_second: u32) -> Self {
         let lease_length = Duration::from_millis(term.raft.read(|state| lease_settings(state).ttl_ms));
         let timers =
-            Arc::new(TermTimers { origin: Instant::now(), leases: Leases::new(Moment::ZERO).into() });
-        *locked(&renewals.timers) = Arc::downgrade(&timers);
-        Self { term, renewals, lease_length, timers, idle_per_second }
+            Arc::new(TermTimers { created_at: Instant::now(), leases: Leases::new(Moment::ZERO).into() });
+        *lock_ignoring_poison(&renewals.timers) = Arc::downgrade(&timers);
+        Self { term, renewals, lease_length, timers, idle_renewals_per_second }
     }
 
     /// The time since this term's timers were created.
     fn now(&self) -> Moment {
-        self.timers.origin.elapsed()
+        self.timers.created_at.elapsed()
     }
 
     fn leases(&self) -> MutexGuard<'_, Leases> {
-        locked(&self.timers.leases)
+        lock_ignoring_poison(&self.timers.leases)
     }
 
-    /// Runs until the term ends. Renewals that still await an answer are dropped then: no grant may outlive
-    /// the term (rule P7).
+    /// Runs until the term ends. Renewals that still await an answer are dropped then, because a leader must not grant a renewal
+    /// after its term (rule P7).
     pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -129,21 +140,21 @@ impl Liveness {
     async fn serve(&self) {
         let requests = self.renewals.requests.clone();
         let mut requests = requests.lock().await;
-        // The timers must not start before the term's first entry is committed (rule P7). A successful quorum
-        // round implies that it is.
+        // The timers must not start before the term's first Raft entry is committed (rule P7). A successful quorum round implies
+        // that the entry is committed.
         self.wait_for_quorum().await;
         *self.leases() = Leases::new(self.now());
         let check_interval = self.lease_length / CHECKS_PER_LEASE;
         let mut batch = Vec::new();
         let mut last_check = Instant::now();
-        let mut pace = Pace::new(ROUND_PAUSE);
+        let mut pace = Pacer::new(ROUND_PAUSE);
         loop {
             tokio::select! {
-                received = pace.next_batch(&mut requests, &mut batch, BATCH_MAX) => {
-                    if received == 0 {
+                received_count = pace.next_batch(&mut requests, &mut batch, BATCH_MAX) => {
+                    if received_count == 0 {
                         return;
                     }
-                    self.answer(&mut batch).await;
+                    self.answer_batch(&mut batch).await;
                 }
                 () = tokio::time::sleep(check_interval.saturating_sub(last_check.elapsed())) => {}
             }
@@ -158,20 +169,20 @@ impl Liveness {
     /// their hosts look silent (rule P13).
     async fn wait_for_quorum(&self) {
         while let Err(error) = self.term.raft.confirm_leadership().await {
-            tracing::debug!(%error, "no quorum confirms this leader");
+            tracing::debug!(%error, "no quorum has confirmed that this node still leads");
             tokio::time::sleep(ROUND_PAUSE).await;
         }
     }
 
-    /// Runs a quorum round, which thus begins after every renewal in `batch` arrived, and then answers them
-    /// (rule P5).
-    async fn answer(&self, batch: &mut Vec<Request>) {
+    /// Runs a quorum round and then answers the renewals in `batch`. The round thus begins after all of them arrived (rule P5).
+    async fn answer_batch(&self, batch: &mut Vec<RenewalRequest>) {
         self.wait_for_quorum().await;
-        let (mut now_reachable, mut replies_to_send, mut follow_ups) = (Vec::new(), Vec::new(), Vec::new());
-        for Request { host, renewal, received, reply } in batch.drain(..) {
-            let received = received.saturating_duration_since(self.timers.origin);
-            let RenewalDecision { reachable, answer, follow_up } =
-                self.term.raft.read_with_index(|state, applied_index| {
+        let (mut reachable_commands, mut replies_to_send, mut follow_up_commands) =
+            (Vec::new(), Vec::new(), Vec::new());
+        for RenewalRequest { host, renewal, received, reply } in batch.drain(..) {
+            let received = received.saturating_duration_since(self.timers.created_at);
+            let RenewalDecision { mark_reachable, answer, follow_up } =
+                self.term.raft.read_passing_applied_index(|state, applied_index| {
                     decide_renewal(
                         &mut self.leases(),
                         state,
@@ -179,87 +190,100 @@ impl Liveness {
                         host,
                         renewal,
                         received,
-                        self.idle_per_second,
+                        self.idle_renewals_per_second,
                     )
                 });
-            now_reachable.extend(reachable);
-            follow_ups.extend(follow_up);
+            reachable_commands.extend(mark_reachable);
+            follow_up_commands.extend(follow_up);
             replies_to_send.push((reply, answer));
         }
-        self.propose(now_reachable).await;
+        // A host that was marked unreachable must be marked reachable again before it gets its answer.
+        self.propose(reachable_commands).await;
         for (reply, answer) in replies_to_send {
             match answer {
-                Some(RenewalReply::Grant(grant)) => reply.grant(grant),
-                Some(RenewalReply::Refused(refused)) => reply.refuse(refused),
+                Some(RenewalReply::Grant(grant)) => reply.send_grant(grant),
+                Some(RenewalReply::Refused(refused)) => reply.send_refusal(refused),
+                // There is no answer while it is unknown whether a proposed fence of this host was committed (rule P7).
                 None => {}
             }
         }
-        self.propose(follow_ups).await;
+        // A grant can let a host's runners run without contact for longer than normal, for example during planned maintenance.
+        // These commands record that the normal limit applies again.
+        self.propose(follow_up_commands).await;
     }
 
     async fn check_timers(&self) {
         let now = self.now();
-        let due = self.term.raft.read(|state| self.leases().on_tick(now, state));
-        self.propose(due).await;
+        let commands = self.term.raft.read(|state| self.leases().on_tick(now, state));
+        self.propose(commands).await;
     }
 
     /// Proposes the commands, many per Raft entry. If thousands of hosts went silent or returned at once,
     /// proposing one by one would delay all renewals for longer than a lease, and more hosts would look
     /// silent.
-    async fn propose(&self, mut due: Vec<Command>) {
-        due.iter().for_each(log_command);
-        while !due.is_empty() {
-            let rest = due.split_off(commands_in_next_entry(&due));
-            self.propose_entry(std::mem::replace(&mut due, rest)).await;
+    async fn propose(&self, mut commands: Vec<Command>) {
+        commands.iter().for_each(log_command);
+        while !commands.is_empty() {
+            let rest = commands.split_off(commands_in_next_entry(&commands));
+            self.propose_entry(std::mem::replace(&mut commands, rest)).await;
         }
     }
 
     async fn propose_entry(&self, commands: Vec<Command>) {
         let proposed = self.term.propose_all(commands.clone()).await;
-        commands.iter().for_each(|command| self.leases().on_proposed(command, proposed.is_ok()));
+        // `Leases` must learn that a fence is committed, because it withholds answers to the fenced host until then.
+        commands.iter().for_each(|command| self.leases().on_proposal_outcome(command, proposed.is_ok()));
         match proposed {
             Ok(replies) => {
                 let outcomes = commands.iter().zip(&replies);
                 let refused = outcomes.filter_map(|(command, reply)| Some((command, reply.rejected()?)));
                 for (command, why) in refused {
-                    tracing::info!(command = command.name(), %why, "refused by apply");
+                    tracing::info!(command = command.name(), %why, "the state machine refused the command");
                 }
             }
-            // An error means that the outcome is unknown: the entry may still be committed (rule P7).
+            // An error means that the outcome is unknown: the entry might still be committed (rule P7).
             Err(error) => {
-                tracing::info!(commands = commands.len(), %error, "the proposal may not have been committed");
+                tracing::info!(commands = commands.len(), %error, "the proposal might not have been committed");
             }
         }
     }
 }
 
-fn log_command(due: &Command) {
-    match due {
-        Command::HostReachable(back) => tracing::info!(host = %back.host, "host renews again"),
-        Command::HostUnreachable(lost) => {
-            tracing::warn!(host = %lost.host, "its lease expired without a renewal: the host is unreachable");
+fn log_command(command: &Command) {
+    match command {
+        Command::HostReachable(reachable) => {
+            tracing::info!(host = %reachable.host, "the host renews its lease again")
+        }
+        Command::HostUnreachable(unreachable) => {
+            tracing::warn!(host = %unreachable.host, "the host is unreachable: its lease expired without a renewal");
         }
         Command::FenceHost(fence) => {
             let (runners, waited_ms) = (fence.runners.len(), fence.waited_ms);
-            tracing::warn!(host = %fence.host, runners, waited_ms, "its runners' hold times have expired: the host is fenced");
+            tracing::warn!(
+                host = %fence.host,
+                runners,
+                waited_ms,
+                "the host is fenced: it was silent for longer than its runners are allowed to run without contact"
+            );
         }
-        _ => tracing::info!(command = due.name(), "due"),
+        _ => tracing::info!(command = command.name(), "proposing a command"),
     }
 }
 
-/// How many commands from the start of `due` fit into one entry; at least one.
-fn commands_in_next_entry(due: &[Command]) -> usize {
+/// How many commands from the start of `commands` fit into one entry; at least one.
+fn commands_in_next_entry(commands: &[Command]) -> usize {
     let mut weight = 0;
-    let fits = due.iter().take_while(|command| {
-        weight += COMMAND_WEIGHT + runners_named(command);
+    let fitting = commands.iter().take_while(|command| {
+        weight += COMMAND_BASE_WEIGHT + count_named_runners(command);
         weight <= ENTRY_WEIGHT_MAX
     });
-    fits.count().max(1)
+    fitting.count().max(1)
 }
 
-fn runners_named(command: &Command) -> usize {
+fn count_named_runners(command: &Command) -> usize {
     match command {
         Command::FenceHost(fence) => fence.runners.len(),
+        // This command declares runners dead because their host has rebooted.
         Command::ConfirmReboot(reboot) => reboot.runners.len(),
         _ => 0,
     }
@@ -271,18 +295,19 @@ fn lease_settings(state: &State) -> LeaseSettings {
 
 #[cfg(test)]
 mod tests {
-    use stratavore_model::Covered;
+    use stratavore_model::CoveredEpoch;
     use stratavore_model::command::{FenceHost, HostReachable};
 
     use super::*;
 
     #[test]
-    fn many_small_commands_share_an_entry_and_a_large_one_goes_alone() {
+    fn many_small_commands_share_an_entry_and_a_large_command_gets_its_own() {
         let host: HostId = "0000000001".parse().unwrap();
+        // An epoch is identified by a position in the Raft log. Any position will do here.
         let host_epoch = Epoch { incarnation: 1, index: 1 };
         let small = Command::HostReachable(HostReachable { host, host_epoch });
-        let covered = Covered { runner: "0000000001".parse().unwrap(), epoch: host_epoch };
-        let runners = vec![covered; COVERED_MAX];
+        let fenced_runner = CoveredEpoch { runner: "0000000001".parse().unwrap(), epoch: host_epoch };
+        let runners = vec![fenced_runner; DEAD_RUNNERS_PER_ENTRY_MAX];
         let large = Command::FenceHost(FenceHost { host, host_epoch, waited_ms: 1, runners });
         assert_eq!(commands_in_next_entry(&vec![small.clone(); 1000]), 256);
         assert_eq!(commands_in_next_entry(&[large.clone(), small.clone()]), 1);

@@ -1,7 +1,12 @@
-//! The leader's loop that ends automatic maintenance. During maintenance, runners may stay out of contact with the nodes for longer than
-//! usual. Maintenance is automatic if a node turned it on before a planned stop. The leader turns it off once a quorum of nodes is present
-//! and not about to stop (rule P13 in docs/protocol.md). The state machine ensures that this loop never ends maintenance that a person
-//! turned on.
+//! The leader's loop that ends automatic maintenance.
+//!
+//! *Runners* are the commands that the cluster runs on its hosts. Some runners must stop when their host has had no contact with
+//! the nodes (the Raft servers) for a set time. *Maintenance* extends that time, so that they survive a planned outage of the
+//! nodes. It is *automatic* if a node turned it on because its own shutdown would leave the cluster without a quorum.
+//!
+//! The leader turns automatic maintenance off once there is a quorum again, counting only nodes that respond and are not shutting
+//! down (rule P13 in docs/protocol.md). This loop cannot end maintenance that a person turned on, because the state machine does
+//! not allow it.
 
 use std::time::Duration;
 
@@ -11,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// Short, because the runners of a dead host are replaced later than usual while maintenance lasts.
+/// The interval is short so that maintenance ends promptly. While it lasts, the cluster waits longer before it restarts the
+/// runners of a dead host elsewhere.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether automatic maintenance is active.
-fn is_automatic(state: &State) -> bool {
+fn is_automatic_maintenance_active(state: &State) -> bool {
     let window = state.cluster().and_then(|cluster| cluster.maintenance);
     window.is_some_and(|window| window.automatic && state.now() < window.until)
 }
@@ -27,12 +32,16 @@ pub(crate) async fn run(term: Term, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
-        // The order of these checks matters, because a node may turn maintenance on after the first. Then either the second check sees
-        // that the node is stopping, or the node commits its entry after ours and verifies that maintenance stays on.
-        if !term.raft.read(is_automatic) || !term.raft.presence().await.keeps_quorum() {
+        // Maintenance must not end while a stopping node needs it, so the order of these checks matters. A node marks itself as
+        // shutting down before it turns maintenance on. If the first check sees that maintenance, the second check therefore
+        // sees that the node is shutting down. A node that begins to shut down after the checks keeps watching the maintenance,
+        // and turns it on again if this loop ends it.
+        if !term.raft.read(is_automatic_maintenance_active)
+            || !term.raft.presence().await.has_quorum_after_shutdowns()
+        {
             continue;
         }
-        // A length of zero ends the maintenance.
+        // A duration of zero ends the maintenance.
         match term.propose(Command::SetMaintenance(SetMaintenance { for_ms: 0 })).await {
             Ok(applied) => tracing::info!(reply = ?applied.reply.into_result(), "automatic maintenance ends"),
             Err(error) => {

@@ -1,6 +1,5 @@
-//! The leader's loop that makes the Raft membership match the nodes that are registered in the replicated
-//! state (rule P21 in docs/protocol.md). It compares the two, makes the first change that is needed, and
-//! compares again.
+//! The leader's loop that makes the Raft membership match the list of registered nodes in the replicated state (rule P21 in
+//! docs/protocol.md). The loop compares the two, makes the first change that is needed, and compares again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,12 +10,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// A cluster has 1, 3 or 5 voters. More would slow every write, and a cluster at one site need not survive
-/// more than two failures.
+/// A cluster has 1, 3 or 5 voters. More voters would slow every write, and five already survive two failed nodes, which is enough
+/// for a cluster in one location.
 const VOTERS_MAX: usize = 5;
 
-/// The polling interval while a learner catches up or a change must be retried, since no applied entry wakes
-/// the loop then.
+/// The polling interval during a change, and while there are learners. The loop normally wakes when a log entry is applied, but
+/// no entry is applied when a learner catches up or a change fails.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The polling interval when there is nothing to do, in case a wake-up is missed.
@@ -24,51 +23,52 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The current Raft membership and the registered nodes, from which the next change is computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Members {
+pub struct MembershipInputs {
     pub me: NodeId,
     pub members: Vec<MemberInfo>,
     /// Whether Raft is in joint consensus, that is, in the middle of a change.
-    pub joint: bool,
-    /// Nodes that should be in the cluster, and their addresses.
+    pub is_joint: bool,
+    /// The nodes that should be in the cluster, with their Raft addresses. A node that an operator has removed is not listed.
     pub registered: Vec<(NodeId, String)>,
     /// Learners whose log is close to the leader's.
     pub caught_up: BTreeSet<NodeId>,
 }
 
-/// The next change.
+/// One change to the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
     /// Add the node as a learner.
-    Learner { node: NodeId, address: String },
+    AddLearner { node: NodeId, address: String },
     /// Update the member's Raft address.
-    Address { node: NodeId, address: String },
+    SetAddress { node: NodeId, address: String },
     /// Make exactly these members the voters.
-    Voters(BTreeSet<NodeId>),
+    SetVoters(BTreeSet<NodeId>),
     /// Remove this learner.
-    Drop(NodeId),
-    /// This node was removed, and must transfer leadership before it can leave.
-    HandOver,
+    RemoveLearner(NodeId),
+    /// This node is no longer registered, and must transfer leadership before it can leave.
+    TransferLeadership,
 }
 
-impl Members {
+impl MembershipInputs {
     /// The node's registered address. `None` means that the node should not be in the cluster.
-    fn address_of(&self, node: NodeId) -> Option<&String> {
+    fn registered_address(&self, node: NodeId) -> Option<&String> {
         self.registered.iter().find(|(id, _)| *id == node).map(|(_, address)| address)
     }
 
     fn voters(&self) -> BTreeSet<NodeId> {
-        self.members.iter().filter(|member| member.voter).map(|member| member.node).collect()
+        self.members.iter().filter(|member| member.is_voter).map(|member| member.node).collect()
     }
 
     /// The first change that is needed, if any.
     #[must_use]
-    pub fn next(&self) -> Option<MembershipChange> {
-        if self.joint {
+    pub fn next_change(&self) -> Option<MembershipChange> {
+        if self.is_joint {
             return None;
         }
-        let leaving = self.address_of(self.me).is_none();
-        if leaving && self.voters().iter().any(|voter| self.address_of(*voter).is_some()) {
-            return Some(MembershipChange::HandOver);
+        let leaving = self.registered_address(self.me).is_none();
+        // Leadership can go only to a voter that stays. If there is none, the steps below must create one first.
+        if leaving && self.voters().iter().any(|voter| self.registered_address(*voter).is_some()) {
+            return Some(MembershipChange::TransferLeadership);
         }
         self.add_missing_node()
             .or_else(|| self.update_address())
@@ -77,100 +77,112 @@ impl Members {
     }
 
     fn add_missing_node(&self) -> Option<MembershipChange> {
-        let missing = |(node, _): &&(NodeId, String)| !self.members.iter().any(|member| member.node == *node);
-        let (node, address) = self.registered.iter().find(missing)?.clone();
-        Some(MembershipChange::Learner { node, address })
+        let is_missing =
+            |(node, _): &&(NodeId, String)| !self.members.iter().any(|member| member.node == *node);
+        let (node, address) = self.registered.iter().find(is_missing)?.clone();
+        Some(MembershipChange::AddLearner { node, address })
     }
 
     fn update_address(&self) -> Option<MembershipChange> {
         self.members.iter().find_map(|member| {
-            let address = self.address_of(member.node).filter(|address| **address != member.raft_address)?;
-            Some(MembershipChange::Address { node: member.node, address: address.clone() })
+            let address =
+                self.registered_address(member.node).filter(|address| **address != member.raft_address)?;
+            Some(MembershipChange::SetAddress { node: member.node, address: address.clone() })
         })
     }
 
-    /// Computes the desired voters: an odd number, preferring this node, then the current voters, then
-    /// learners that have caught up. A voter is demoted only if its node was removed, or to keep the number
-    /// odd.
+    /// Returns a new set of voters if one is needed. The set has an odd size, and is filled with this node first, then the
+    /// current voters, then learners that have caught up. A voter is demoted only if it is no longer registered, or to keep the
+    /// number odd.
     fn change_voters(&self) -> Option<MembershipChange> {
         let voters = self.voters();
-        let staying = voters.iter().filter(|voter| self.address_of(**voter).is_some()).copied();
-        let learners =
-            self.caught_up.iter().filter(|node| !voters.contains(node) && self.address_of(**node).is_some());
-        let mut candidates: Vec<NodeId> = staying.chain(learners.copied()).collect();
+        let staying_voters =
+            voters.iter().filter(|voter| self.registered_address(**voter).is_some()).copied();
+        let learners = self
+            .caught_up
+            .iter()
+            .filter(|node| !voters.contains(node) && self.registered_address(**node).is_some());
+        let mut candidates: Vec<NodeId> = staying_voters.chain(learners.copied()).collect();
         // Move this node to the front. The sort is stable, so current voters stay before the learners.
         candidates.sort_by_key(|node| *node != self.me);
         let count = candidates.len().min(VOTERS_MAX);
         candidates.truncate(if count.is_multiple_of(2) { count.saturating_sub(1) } else { count });
         let target: BTreeSet<NodeId> = candidates.into_iter().collect();
-        let has_removed_voter = voters.iter().any(|voter| self.address_of(*voter).is_none());
-        let due =
+        let has_removed_voter = voters.iter().any(|voter| self.registered_address(*voter).is_none());
+        let is_needed =
             !target.is_empty() && target != voters && (has_removed_voter || target.len() > voters.len());
-        due.then_some(MembershipChange::Voters(target))
+        is_needed.then_some(MembershipChange::SetVoters(target))
     }
 
     fn drop_removed_learner(&self) -> Option<MembershipChange> {
-        let is_removed = |member: &&MemberInfo| !member.voter && self.address_of(member.node).is_none();
-        self.members.iter().find(is_removed).map(|member| MembershipChange::Drop(member.node))
+        let is_removed =
+            |member: &&MemberInfo| !member.is_voter && self.registered_address(member.node).is_none();
+        self.members.iter().find(is_removed).map(|member| MembershipChange::RemoveLearner(member.node))
     }
 }
 
-fn registered(state: &State) -> Vec<(NodeId, String)> {
-    let present = state.nodes().filter(|node| !node.removed);
-    present.map(|node| (node.id, node.addresses.raft.clone())).collect()
+fn registered_nodes(state: &State) -> Vec<(NodeId, String)> {
+    let not_removed = state.nodes().filter(|node| !node.removed);
+    not_removed.map(|node| (node.id, node.addresses.raft.clone())).collect()
 }
 
-/// The task that runs for one term of this node as leader.
-pub(crate) struct Membership {
+/// The task that runs the loop while this node is the leader. Each Raft term gets a new task.
+pub(crate) struct MembershipTask {
+    /// The term that this node leads, with the handle for calls to Raft.
     term: Term,
     me: NodeId,
 }
 
-impl Membership {
+impl MembershipTask {
     pub(crate) fn new(term: Term, me: NodeId) -> Self {
         Self { term, me }
     }
 
-    /// Runs until the term ends.
+    /// Runs until `stop` is cancelled, which happens when the term ends.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let mut applied = self.term.raft.applied();
+        let mut applied_watch = self.term.raft.subscribe_to_applied_index();
         loop {
-            applied.mark_unchanged();
+            applied_watch.mark_unchanged();
             let pause = tokio::select! {
                 () = stop.cancelled() => return,
-                pause = self.round() => pause,
+                pause = self.reconcile_once() => pause,
             };
             tokio::select! {
                 () = stop.cancelled() => return,
-                changed = applied.changed() => if changed.is_err() { return },
+                changed = applied_watch.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(pause) => {}
             }
         }
     }
 
     /// Compares once, and makes at most one change. Returns how long to sleep if no entry is applied meanwhile.
-    async fn round(&self) -> Duration {
+    async fn reconcile_once(&self) -> Duration {
         let raft = &self.term.raft;
-        let view = raft.membership();
-        let caught_up = |member: &&MemberInfo| !member.voter && raft.is_caught_up(member.node);
-        let snapshot = Members {
+        let current = raft.membership();
+        let is_caught_up_learner = |member: &&MemberInfo| !member.is_voter && raft.is_caught_up(member.node);
+        let inputs = MembershipInputs {
             me: self.me,
-            joint: view.joint,
-            registered: raft.read(registered),
-            caught_up: view.members.iter().filter(caught_up).map(|member| member.node).collect(),
-            members: view.members.clone(),
+            is_joint: current.is_joint,
+            registered: raft.read(registered_nodes),
+            caught_up: current
+                .members
+                .iter()
+                .filter(is_caught_up_learner)
+                .map(|member| member.node)
+                .collect(),
+            members: current.members.clone(),
         };
-        let Some(step) = snapshot.next() else {
-            let waiting = snapshot.joint || snapshot.members.iter().any(|member| !member.voter);
-            return if waiting { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        let Some(change) = inputs.next_change() else {
+            let is_busy = inputs.is_joint || inputs.members.iter().any(|member| !member.is_voter);
+            return if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
         };
-        tracing::info!(?step, "membership changes");
-        let result = match step {
-            MembershipChange::Learner { node, address } => raft.add_learner(&view, node, address).await,
-            MembershipChange::Address { node, address } => raft.set_address(&view, node, address).await,
-            MembershipChange::Voters(voters) => raft.set_voters(&view, voters).await,
-            MembershipChange::Drop(node) => raft.remove_learner(&view, node).await,
-            MembershipChange::HandOver => raft
+        tracing::info!(step = ?change, "changing the membership");
+        let result = match change {
+            MembershipChange::AddLearner { node, address } => raft.add_learner(&current, node, address).await,
+            MembershipChange::SetAddress { node, address } => raft.set_address(&current, node, address).await,
+            MembershipChange::SetVoters(voters) => raft.set_voters(&current, voters).await,
+            MembershipChange::RemoveLearner(node) => raft.remove_learner(&current, node).await,
+            MembershipChange::TransferLeadership => raft
                 .transfer_leadership(None)
                 .await
                 .map(drop)
@@ -187,82 +199,94 @@ impl Membership {
 mod tests {
     use super::*;
 
-    /// The members as node 1 sees them when it leads.
-    fn snapshot(voters: &[u64], learners: &[u64], registered: &[u64], caught_up: &[u64]) -> Members {
+    /// Builds the inputs for node 1, which is the leader. The arguments are lists of node ids.
+    fn inputs(voters: &[u64], learners: &[u64], registered: &[u64], caught_up: &[u64]) -> MembershipInputs {
         let address = |id: u64| format!("10.0.0.{id}:50053");
         let member = |voter| {
             move |id: &u64| MemberInfo {
                 node: NodeId(*id),
                 raft_address: format!("10.0.0.{id}:50053"),
-                voter,
+                is_voter: voter,
             }
         };
-        Members {
+        MembershipInputs {
             me: NodeId(1),
             members: voters.iter().map(member(true)).chain(learners.iter().map(member(false))).collect(),
-            joint: false,
+            is_joint: false,
             registered: registered.iter().map(|id| (NodeId(*id), address(*id))).collect(),
             caught_up: caught_up.iter().map(|id| NodeId(*id)).collect(),
         }
     }
 
-    fn voters(ids: &[u64]) -> Option<MembershipChange> {
-        Some(MembershipChange::Voters(ids.iter().map(|id| NodeId(*id)).collect()))
+    fn change_to_voters(ids: &[u64]) -> Option<MembershipChange> {
+        Some(MembershipChange::SetVoters(ids.iter().map(|id| NodeId(*id)).collect()))
     }
 
     #[test]
     fn p21_a_registered_node_becomes_a_learner_first() {
-        let step = snapshot(&[1], &[], &[1, 2], &[]).next();
+        let change = inputs(&[1], &[], &[1, 2], &[]).next_change();
         assert_eq!(
-            step,
-            Some(MembershipChange::Learner { node: NodeId(2), address: "10.0.0.2:50053".into() })
+            change,
+            Some(MembershipChange::AddLearner { node: NodeId(2), address: "10.0.0.2:50053".into() })
         );
     }
 
     #[test]
     fn p21_a_second_node_alone_stays_a_learner() {
-        assert_eq!(snapshot(&[1], &[2], &[1, 2], &[2]).next(), None);
+        assert_eq!(inputs(&[1], &[2], &[1, 2], &[2]).next_change(), None);
     }
 
     #[test]
     fn p21_learners_are_promoted_in_pairs_when_both_have_caught_up() {
-        assert_eq!(snapshot(&[1], &[2, 3], &[1, 2, 3], &[2]).next(), None);
-        assert_eq!(snapshot(&[1], &[2, 3], &[1, 2, 3], &[2, 3]).next(), voters(&[1, 2, 3]));
-        assert_eq!(snapshot(&[1, 2, 3], &[4], &[1, 2, 3, 4], &[4]).next(), None);
-        let five = snapshot(&[1, 2, 3], &[4, 5], &[1, 2, 3, 4, 5], &[4, 5]);
-        assert_eq!(five.next(), voters(&[1, 2, 3, 4, 5]));
-        let seven = snapshot(&[1, 2, 3, 4, 5], &[6, 7], &[1, 2, 3, 4, 5, 6, 7], &[6, 7]);
-        assert_eq!(seven.next(), None);
+        assert_eq!(inputs(&[1], &[2, 3], &[1, 2, 3], &[2]).next_change(), None);
+        assert_eq!(inputs(&[1], &[2, 3], &[1, 2, 3], &[2, 3]).next_change(), change_to_voters(&[1, 2, 3]));
+        assert_eq!(inputs(&[1, 2, 3], &[4], &[1, 2, 3, 4], &[4]).next_change(), None);
+        let five = inputs(&[1, 2, 3], &[4, 5], &[1, 2, 3, 4, 5], &[4, 5]);
+        assert_eq!(five.next_change(), change_to_voters(&[1, 2, 3, 4, 5]));
+        let seven = inputs(&[1, 2, 3, 4, 5], &[6, 7], &[1, 2, 3, 4, 5, 6, 7], &[6, 7]);
+        assert_eq!(seven.next_change(), None);
     }
 
     #[test]
     fn p21_a_removed_voter_is_exchanged_for_a_learner_by_one_change() {
-        assert_eq!(snapshot(&[1, 2, 3], &[4], &[1, 2, 4], &[4]).next(), voters(&[1, 2, 4]));
+        assert_eq!(inputs(&[1, 2, 3], &[4], &[1, 2, 4], &[4]).next_change(), change_to_voters(&[1, 2, 4]));
     }
 
     #[test]
     fn p21_without_a_learner_the_number_of_voters_stays_odd() {
-        assert_eq!(snapshot(&[1, 2, 3], &[], &[1, 2], &[]).next(), voters(&[1]));
-        assert_eq!(snapshot(&[1, 2, 3, 4, 5], &[], &[1, 2, 3, 4], &[]).next(), voters(&[1, 2, 3]));
+        assert_eq!(inputs(&[1, 2, 3], &[], &[1, 2], &[]).next_change(), change_to_voters(&[1]));
+        assert_eq!(
+            inputs(&[1, 2, 3, 4, 5], &[], &[1, 2, 3, 4], &[]).next_change(),
+            change_to_voters(&[1, 2, 3])
+        );
     }
 
     #[test]
     fn p21_one_change_at_a_time() {
-        let joint = Members { joint: true, ..snapshot(&[1], &[], &[1, 2], &[]) };
-        assert_eq!(joint.next(), None);
+        let mid_change = MembershipInputs { is_joint: true, ..inputs(&[1], &[], &[1, 2], &[]) };
+        assert_eq!(mid_change.next_change(), None);
     }
 
     #[test]
-    fn a_removed_learner_is_dropped_and_a_removed_leader_hands_over_first() {
-        assert_eq!(snapshot(&[1], &[2], &[1], &[2]).next(), Some(MembershipChange::Drop(NodeId(2))));
-        assert_eq!(snapshot(&[1, 2, 3], &[], &[2, 3], &[]).next(), Some(MembershipChange::HandOver));
+    fn a_removed_learner_is_dropped_and_a_removed_leader_transfers_leadership_first() {
+        assert_eq!(
+            inputs(&[1], &[2], &[1], &[2]).next_change(),
+            Some(MembershipChange::RemoveLearner(NodeId(2)))
+        );
+        assert_eq!(
+            inputs(&[1, 2, 3], &[], &[2, 3], &[]).next_change(),
+            Some(MembershipChange::TransferLeadership)
+        );
     }
 
     #[test]
     fn the_address_of_a_moved_node_is_updated() {
-        let mut snapshot = snapshot(&[1, 2, 3], &[], &[1, 2, 3], &[]);
-        snapshot.registered[1].1 = "10.0.9.9:7".into();
-        let step = snapshot.next();
-        assert_eq!(step, Some(MembershipChange::Address { node: NodeId(2), address: "10.0.9.9:7".into() }));
+        let mut moved = inputs(&[1, 2, 3], &[], &[1, 2, 3], &[]);
+        moved.registered[1].1 = "10.0.9.9:7".into();
+        let change = moved.next_change();
+        assert_eq!(
+            change,
+            Some(MembershipChange::SetAddress { node: NodeId(2), address: "10.0.9.9:7".into() })
+        );
     }
 }

@@ -1,24 +1,24 @@
-//! The work that only the Raft leader does: it places runners on hosts, decides whether hosts are alive,
-//! trims the state and manages the Raft membership, among other things.
+//! The work that only the Raft leader does. Among other things, it places runners (the commands that the cluster runs) on hosts,
+//! decides whether hosts are alive, trims (deletes) old data from the replicated state, and manages the Raft membership. A host
+//! shows that it is alive by renewing its *lease*, the time for which the leader counts it as alive.
 //!
-//! Each job is a loop. The loops start when this node becomes leader and stop when its term ends. Each of
-//! their proposals names the term, so that a deposed leader's decisions are refused (rule P7 in
-//! docs/protocol.md).
+//! Each job is a loop. The loops start when this node becomes leader and stop when its Raft term ends. Every command that they
+//! propose carries the term number, so that a deposed leader's decisions are refused (rule P7 in docs/protocol.md).
 
-mod budgets;
-mod ca;
-mod idle;
-pub(crate) mod judge;
+mod budgets; // Starts the next period of each budget for AI model spending.
+mod ca; // Replaces the cluster's certificate authority after a node was removed.
+mod idle; // Computes how often hosts without runners renew their leases.
+pub(crate) mod judge; // Decides how to answer a host that asks to renew its lease.
 pub(crate) mod lease;
 pub(crate) mod liveness;
-mod maintenance;
+mod maintenance; // Turns automatic maintenance mode off once the nodes have a quorum again.
 pub(crate) mod membership;
 pub(crate) mod placement;
 pub(crate) mod planning_input;
-mod preemption;
+mod preemption; // Stops runners of lower priority to make room for queued ones.
 mod quotas;
 pub(crate) mod schedules;
-pub(crate) mod speculative;
+pub(crate) mod speculative; // Proposes a request to start runners together with their placement on hosts.
 pub(crate) mod timers;
 pub(crate) mod trimming;
 
@@ -33,18 +33,18 @@ use crate::config;
 use crate::convert::id;
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
-use crate::leader::liveness::{Liveness, Renewals};
-use crate::leader::membership::Membership;
-use crate::leader::placement::{Placement, PlacementCounters};
-use crate::leader::timers::Timers;
+use crate::leader::liveness::{LivenessTask, RenewalQueue};
+use crate::leader::membership::MembershipTask;
+use crate::leader::placement::{PlacementCounters, PlacementLoop};
+use crate::leader::timers::TrimLoop;
 use crate::notify::{self, Notifier};
 use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// How long the loops get to stop. They stop at their next await, and wait only for Raft.
+/// How long to wait for the loops to stop. They normally stop at their next await, unless they are waiting for Raft.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// A term that this node leads, as its loops see it.
+/// A Raft term in which this node is the leader. The loops propose their commands through this value.
 #[derive(Clone)]
 pub(crate) struct Term {
     pub(crate) raft: Handle,
@@ -62,14 +62,16 @@ impl Term {
 
     /// The timestamp that an entry proposed now would get (rule P4).
     pub(crate) fn now(&self) -> Millis {
-        self.raft.leader_time_or(id::now())
+        // The wall clock is only a fallback, in case Raft has not been given a clock for timestamping entries.
+        let wall_clock_time = id::now();
+        self.raft.leader_time_or(wall_clock_time)
     }
 
-    /// Proposes the commands as one entry. They are applied in order, and each succeeds or fails separately.
+    /// Proposes the commands as one Raft entry. They are applied in order, and each succeeds or fails separately.
     /// Returns one reply per command.
     ///
     /// # Errors
-    /// As [`Handle::propose`], for all of them.
+    /// As [`Handle::propose`]. An error applies to all the commands.
     pub(crate) async fn propose_all(&self, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         let (at, term) = (self.now(), Some(self.number));
         let entry = |command| Entry { actor: Actor::System, request_id: None, at, term, command };
@@ -81,8 +83,8 @@ impl Term {
         }
     }
 
-    /// As [`Self::propose`], with the timestamp `at` for which the command was decided. `at` must not be
-    /// earlier than [`Self::now`].
+    /// Like [`Self::propose`], but gives the entry the timestamp `at`. Use it when the command was computed for that point in
+    /// time. `at` must not be earlier than [`Self::now`].
     ///
     /// # Errors
     /// As [`Self::propose`].
@@ -96,16 +98,17 @@ impl Term {
 pub(crate) struct Leader {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
-    /// The hosts' lease renewals, by which the leader knows that they are alive.
-    pub(crate) renewals: Renewals,
-    /// If the renewals would exceed this rate, hosts without runners renew less often.
+    /// The hosts' requests to renew their leases.
+    pub(crate) renewals: RenewalQueue,
+    /// If there would be more lease renewals per second than this, hosts without runners renew less often.
     pub(crate) idle_renewals_per_second: u32,
     /// The metrics of placing runners on hosts.
-    pub(crate) placement: PlacementCounters,
-    /// Says whether this node's state differs from the majority's.
+    pub(crate) placement_counters: PlacementCounters,
+    /// Says whether this node is quarantined, which means that its copy of the replicated state differs from the majority's.
     pub(crate) quarantine: Quarantine,
     /// Copies the cluster's events to Postgres and RabbitMQ.
     pub(crate) history: History,
+    /// Sends notifications to people, for example through Telegram, and receives their answers.
     pub(crate) notifier: Notifier,
     /// Reads projects' `.stratavore.yaml` files from hosts, for scheduled launches.
     pub(crate) project_files: ProjectFiles,
@@ -115,26 +118,25 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    /// Runs until cancelled, or until raft stops.
+    /// Runs until cancelled, or until Raft stops.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut leadership = self.raft.leadership();
         let mut quarantined = self.quarantine.watch();
         // The term that this node leads, and the tasks of its loops.
-        let mut running: Option<(u64, Tasks)> = None;
+        let mut running_loops: Option<(u64, Tasks)> = None;
         loop {
             let status = *leadership.borrow_and_update();
-            // A quarantined node, whose state differs from the majority's, must make no decisions even if it
-            // briefly leads (rule P24).
+            // A quarantined node must make no decisions, even if it is the leader for a short time (rule P24).
             let is_healthy = quarantined.borrow_and_update().is_none();
             let led_term = (status.is_leader && is_healthy).then_some(status.term);
-            if running.as_ref().map(|(term, _)| *term) != led_term {
-                if let Some((term, tasks)) = running.take() {
-                    tracing::info!(term, "no longer leading, its loops stop");
+            if running_loops.as_ref().map(|(term, _)| *term) != led_term {
+                if let Some((term, tasks)) = running_loops.take() {
+                    tracing::info!(term, "this node is no longer leading; stopping the leader's loops");
                     self.stop_loops(&tasks).await;
                 }
                 if let Some(term) = led_term {
                     tracing::info!(term, "leading");
-                    running = Some((term, self.start_loops(term)));
+                    running_loops = Some((term, self.start_loops(term)));
                 }
             }
             tokio::select! {
@@ -144,28 +146,28 @@ impl Leader {
                 Ok(()) = quarantined.changed() => {}
             }
         }
-        if let Some((_, tasks)) = running.take() {
+        if let Some((_, tasks)) = running_loops.take() {
             self.stop_loops(&tasks).await;
         }
         Ok(())
     }
 
-    fn start_loops(&self, number: u64) -> Tasks {
-        let tasks = self.tasks.group();
-        let stop = tasks.token().clone();
-        let term = Term { raft: self.raft.clone(), number };
-        let placement = Placement::new(term.clone(), self.placement.clone());
+    fn start_loops(&self, term_number: u64) -> Tasks {
+        let tasks = self.tasks.child_group();
+        let stop = tasks.cancellation_token().clone();
+        let term = Term { raft: self.raft.clone(), number: term_number };
+        let placement = PlacementLoop::new(term.clone(), self.placement_counters.clone());
         tasks.spawn_infallible(TaskKind::LeaderLoop, placement.run(stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, maintenance::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, ca::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, budgets::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
-            Timers::new(term.clone(), self.history.clone()).run(stop.clone()),
+            TrimLoop::new(term.clone(), self.history.clone()).run(stop.clone()),
         );
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
-            Membership::new(term.clone(), self.node).run(stop.clone()),
+            MembershipTask::new(term.clone(), self.node).run(stop.clone()),
         );
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
@@ -186,7 +188,7 @@ impl Leader {
             notify::listen::run(term.clone(), notifier(), stop.clone()),
         );
         self.history.start(&self.raft, &tasks);
-        let liveness = Liveness::new(term, self.renewals.clone(), self.idle_renewals_per_second);
+        let liveness = LivenessTask::new(term, self.renewals.clone(), self.idle_renewals_per_second);
         tasks.spawn_infallible(TaskKind::LeaderLoop, liveness.run(stop));
         tasks
     }
@@ -195,6 +197,7 @@ impl Leader {
         if !tasks.stop(STOP_GRACE).await {
             tracing::warn!("a leader loop did not end in time");
         }
-        self.history.shared.end_term();
+        // Only the leader copies events to Postgres and RabbitMQ, so clear this node's record of how far the copying has got.
+        self.history.export_status.end_term();
     }
 }

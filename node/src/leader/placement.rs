@@ -1,13 +1,14 @@
-//! The leader's loop that assigns queued runners to hosts. Whenever a Raft entry is applied and runners are
-//! queued, it asks the scheduler for a plan and proposes it. It is driven by state changes, with a slow timer
-//! only as a fallback. Runners that are queued while a proposal is in flight are planned together in the next
-//! round.
+//! The Raft leader's loop that places queued runners on hosts. A runner is a command that the cluster runs.
+//!
+//! In each *round*, the loop asks the scheduler for a plan and proposes the plan's placements to Raft. Changes of the replicated
+//! state trigger the rounds, and a slow timer is only a fallback. Runners that are queued while a proposal is in flight are
+//! planned together in the next round.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use stratavore_model::command::{Assign, Placement as Placed};
+use stratavore_model::command::{Assign, Placement as RunnerPlacement};
 use stratavore_model::{Command, EventKind, HostId, Millis, RefusedPlacement, Reply, RunnerId, State};
 use stratavore_raft::AppliedBatch;
 use stratavore_scheduler::Plan;
@@ -15,50 +16,51 @@ use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
-use crate::leader::planning_input::{QueuePlan, StateClock, plan_queue};
+use crate::leader::planning_input::{ClusterClock, QueuePlan, plan_queue};
 
 /// Fallback in case a wake-up is ever missed.
 const FALLBACK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// After a plan that places nothing, the loop pauses this many times as long as the plan took. A long queue
-/// that fits nowhere thus uses about a tenth of a core.
+/// After a plan that places nothing, the next round is delayed by this factor times the planning time. A long queue of runners
+/// that fit on no host thus uses only about a tenth of a CPU core.
 const DELAY_FACTOR: u32 = 10;
 
-/// The upper limit of that pause, unless the plan itself took longer. Also the pause after a failed proposal.
+/// The normal limit of that delay, and also the delay after a failed proposal. If planning took longer than this limit, the next
+/// round is delayed by the planning time instead.
 const DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// When to plan again.
 enum NextRound {
     AtOnce,
-    /// After `delay`, as soon as any entry is applied.
+    /// Sleep for `delay`, and then plan as soon as any Raft entry has been applied.
     OnChange {
         delay: Duration,
     },
-    /// After `delay`, as soon as an entry is applied that may have freed capacity or queued a runner.
+    /// Sleep for `delay`, and then plan as soon as a Raft entry has been applied that might have freed capacity or queued a
+    /// runner.
     OnUsefulChange {
         delay: Duration,
-        /// The changes applied since just before the plan was made.
+        /// Receives the changes. It was subscribed just before the last plan was made, so that no change is missed.
         changes: broadcast::Receiver<Arc<AppliedBatch>>,
-        /// The longest wait: the fallback interval, or less if a runner's back-off ends sooner. A back-off is the pause before
-        /// an automatic restart.
+        /// The longest wait: the fallback interval, or [`TimedPlan::replan_after`] if that is shorter.
         timeout: Duration,
     },
 }
 
 impl NextRound {
-    /// As soon as something is applied.
+    /// Plan as soon as any Raft entry has been applied, without a delay.
     const ON_NEXT_CHANGE: Self = Self::OnChange { delay: Duration::ZERO };
 }
 
 /// A plan with its timing.
-struct Planned {
+struct TimedPlan {
     plan: Plan,
-    /// How long the plan took to compute.
-    took: Duration,
-    /// The time until a wait ends that holds back a queued runner, such as its back-off.
-    due: Option<Duration>,
-    /// The time on the cluster's replicated clock for which the plan was made.
-    at: Millis,
+    planning_time: Duration,
+    /// The time after which a queued runner might become placeable without any change of the state. For example, a runner has to
+    /// wait for a while before it is restarted automatically.
+    replan_after: Option<Duration>,
+    /// The time that the plan takes as "now". *Cluster time* is the clock that the timestamps of the Raft entries define.
+    cluster_time: Millis,
 }
 
 /// Counters of placement, for the metrics.
@@ -74,37 +76,37 @@ struct Counters {
     refused: AtomicU64,
     rounds: AtomicU64,
     /// The time spent planning, over all rounds.
-    nanoseconds: AtomicU64,
+    planning_nanoseconds: AtomicU64,
 }
 
-/// A sample of the counters.
+/// The values of the counters at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PlacementFigures {
+pub(crate) struct PlacementTotals {
     pub(crate) placed: u64,
     pub(crate) refused: u64,
     pub(crate) rounds: u64,
-    pub(crate) seconds: f64,
+    pub(crate) planning_seconds: f64,
 }
 
 impl PlacementCounters {
-    pub(crate) fn figures(&self) -> PlacementFigures {
+    pub(crate) fn read_totals(&self) -> PlacementTotals {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        PlacementFigures {
+        PlacementTotals {
             placed: read(&self.inner.placed),
             refused: read(&self.inner.refused),
             rounds: read(&self.inner.rounds),
-            seconds: Duration::from_nanos(read(&self.inner.nanoseconds)).as_secs_f64(),
+            planning_seconds: Duration::from_nanos(read(&self.inner.planning_nanoseconds)).as_secs_f64(),
         }
     }
 
-    fn count_round(&self, took: Duration) {
+    fn count_round(&self, planning_time: Duration) {
         self.inner.rounds.fetch_add(1, Ordering::Relaxed);
-        let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        self.inner.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
+        let nanoseconds = u64::try_from(planning_time.as_nanos()).unwrap_or(u64::MAX);
+        self.inner.planning_nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 
-    /// Counts the outcomes of placements.
-    pub(crate) fn assigned(&self, reply: &Reply) {
+    /// Counts the successful and the refused placements in the reply to an `Assign` command.
+    pub(crate) fn count_reply(&self, reply: &Reply) {
         if let Reply::Assigned { placed, refused } = reply {
             self.count_outcomes(placed.len(), refused);
         }
@@ -115,39 +117,40 @@ impl PlacementCounters {
         self.inner.refused.fetch_add(refused.len() as u64, Ordering::Relaxed);
         for refusal in refused {
             let RefusedPlacement { runner, host, reason } = refusal;
-            tracing::debug!(%runner, %host, %reason, "placement refused by apply");
+            tracing::debug!(%runner, %host, %reason, "the state machine refused a placement");
         }
     }
 }
 
-/// The task that runs for one term of this node as leader.
-pub(crate) struct Placement {
+/// The placement loop. It runs for one Raft term in which this node is the leader.
+pub(crate) struct PlacementLoop {
+    /// Gives access to Raft for the duration of the term.
     term: Term,
     counters: PlacementCounters,
-    /// Estimates the cluster's time between Raft entries.
-    clock: StateClock,
+    /// Estimates the cluster time between Raft entries.
+    clock: ClusterClock,
     term_start: Instant,
 }
 
-impl Placement {
+impl PlacementLoop {
     pub(crate) fn new(term: Term, counters: PlacementCounters) -> Self {
-        Self { term, counters, clock: StateClock::default(), term_start: Instant::now() }
+        Self { term, counters, clock: ClusterClock::default(), term_start: Instant::now() }
     }
 
     /// Runs until the term ends.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        let mut applied = self.term.raft.applied();
+        let mut applied_index = self.term.raft.subscribe_to_applied_index();
         loop {
-            applied.mark_unchanged();
+            applied_index.mark_unchanged();
             let work = async {
-                match self.round().await {
+                match self.run_round().await {
                     NextRound::AtOnce => {}
                     NextRound::OnChange { delay } => {
-                        pause(delay).await;
-                        tokio::time::timeout(FALLBACK_INTERVAL, applied.changed()).await.ok();
+                        sleep_unless_zero(delay).await;
+                        tokio::time::timeout(FALLBACK_INTERVAL, applied_index.changed()).await.ok();
                     }
                     NextRound::OnUsefulChange { delay, mut changes, timeout } => {
-                        pause(delay).await;
+                        sleep_unless_zero(delay).await;
                         tokio::time::timeout(timeout, self.wait_for_useful_change(&mut changes)).await.ok();
                     }
                 }
@@ -160,23 +163,25 @@ impl Placement {
     }
 
     /// Makes one plan and proposes it.
-    async fn round(&mut self) -> NextRound {
-        let changes = self.term.raft.changes();
-        let Some(Planned { plan, took, due, at }) = self.plan() else { return NextRound::ON_NEXT_CHANGE };
+    async fn run_round(&mut self) -> NextRound {
+        let changes = self.term.raft.subscribe_to_changes();
+        let Some(TimedPlan { plan, planning_time, replan_after, cluster_time }) = self.make_plan() else {
+            return NextRound::ON_NEXT_CHANGE;
+        };
         if plan.assign.is_empty() {
-            // Planning blocks the state machine. Pause at least as long as the plan took, so that entries can
-            // be applied half of the time.
-            let delay = (took * DELAY_FACTOR).min(DELAY_MAX).max(took);
+            // No Raft entry can be applied while a plan is being made. The delay is at least as long as the planning time, so
+            // that planning blocks the state machine for at most half of the time.
+            let delay = (planning_time * DELAY_FACTOR).min(DELAY_MAX).max(planning_time);
             return NextRound::OnUsefulChange {
                 delay,
                 changes,
-                timeout: due.unwrap_or(FALLBACK_INTERVAL).min(FALLBACK_INTERVAL),
+                timeout: replan_after.unwrap_or(FALLBACK_INTERVAL).min(FALLBACK_INTERVAL),
             };
         }
-        // A large plan takes several Raft entries.
+        // A large plan is split into several Raft entries. `plan.more` says that runners beyond this plan might be placeable.
         let mut entries = plan.entries().peekable();
         while let Some(entry) = entries.next() {
-            match self.propose(entry, at, plan.more || entries.peek().is_some()).await {
+            match self.propose(entry, cluster_time, plan.more || entries.peek().is_some()).await {
                 NextRound::AtOnce => {}
                 other => return other,
             }
@@ -184,20 +189,20 @@ impl Placement {
         NextRound::AtOnce
     }
 
-    /// Proposes the placements of one Raft entry. `more` says whether further runners may be placeable after them.
-    async fn propose(&self, entry: &[(RunnerId, HostId)], at: Millis, more: bool) -> NextRound {
-        let placements = entry.iter().map(|&(runner, host)| Placed { runner, host }).collect();
+    /// Proposes the placements of one Raft entry. `has_more` says whether more runners might be placeable afterwards.
+    async fn propose(&self, entry: &[(RunnerId, HostId)], cluster_time: Millis, has_more: bool) -> NextRound {
+        let placements = entry.iter().map(|&(runner, host)| RunnerPlacement { runner, host }).collect();
         match self
             .term
-            .propose_at(at, Command::Assign(Assign { placements }))
+            .propose_at(cluster_time, Command::Assign(Assign { placements }))
             .await
             .map(|applied| applied.reply)
         {
             Ok(Reply::Assigned { placed, refused }) => {
                 self.counters.count_outcomes(placed.len(), &refused);
-                // If every placement was refused, the state has changed since the plan. Wait for the next
-                // change.
-                if more && !placed.is_empty() { NextRound::AtOnce } else { NextRound::ON_NEXT_CHANGE }
+                // If every placement was refused, the plan is out of date, so the rest of it is dropped. `ON_NEXT_CHANGE` then
+                // leads to a new plan, because it also counts the entries that were applied during this round.
+                if has_more && !placed.is_empty() { NextRound::AtOnce } else { NextRound::ON_NEXT_CHANGE }
             }
             Ok(other) => {
                 tracing::warn!(reply = ?other, "placement was not accepted");
@@ -210,47 +215,47 @@ impl Placement {
         }
     }
 
-    /// Waits for a change that may let a plan succeed where the last one did not: most changes are a runner's progress on its host,
-    /// which helps no waiting runner.
+    /// Waits for a change that might make a queued runner placeable. Most changes do not, because they only report the progress
+    /// of a runner that already has a host.
     async fn wait_for_useful_change(&self, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
-        // If the receiver lagged or the channel closed, the changes are unknown.
+        // If the receiver has lagged or the channel has closed, a useful change might have been missed, so stop waiting.
         while let Ok(batch) = changes.recv().await {
-            if self.term.raft.read(|state| may_help(state, &batch)) {
+            if self.term.raft.read(|state| is_useful_change(state, &batch)) {
                 return;
             }
         }
     }
 
     /// Makes a plan, or returns `None` if no runner is queued.
-    fn plan(&mut self) -> Option<Planned> {
+    fn make_plan(&mut self) -> Option<TimedPlan> {
         let (started, wall_time, term_age) = (Instant::now(), self.term.now(), self.term_start.elapsed());
         let clock = &mut self.clock;
-        let QueuePlan { plan, due, at } =
+        let QueuePlan { plan, replan_after, cluster_time } =
             self.term.raft.read(|state| plan_queue(clock, state, wall_time, term_age))?;
-        let took = started.elapsed();
-        self.counters.count_round(took);
-        Some(Planned { plan, took, due, at })
+        let planning_time = started.elapsed();
+        self.counters.count_round(planning_time);
+        Some(TimedPlan { plan, planning_time, replan_after, cluster_time })
     }
 }
 
-/// Sleeps, unless `delay` is zero. Tokio's timer rounds up, so even a zero sleep would add a millisecond to a
-/// launch.
-async fn pause(delay: Duration) {
+/// Sleeps, unless `delay` is zero. Tokio's timer rounds up, so even a sleep of zero would delay a runner's start by a
+/// millisecond.
+async fn sleep_unless_zero(delay: Duration) {
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
     }
 }
 
-/// Whether `batch` could make a queued runner placeable: it queued a runner, set a quota or a shared
-/// resource, changed a host, or took a runner off its host.
-fn may_help(state: &State, batch: &AppliedBatch) -> bool {
-    // This is true of a newly queued runner too, and of one that has already been deleted from the state.
-    let is_off_host = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupies().is_none());
+/// Whether `batch` could make a queued runner placeable. That is the case if it queued a runner, took a runner off its host,
+/// changed a host, set a quota, set the amount of a resource that all hosts share, or replaced the whole state.
+fn is_useful_change(state: &State, batch: &AppliedBatch) -> bool {
+    // `has_no_host` is true for a runner that has left its host, for a newly queued runner, and for a deleted runner.
+    let has_no_host = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupied_host().is_none());
     let limit_is_set = batch
         .events
         .iter()
         .any(|event| matches!(event.kind, EventKind::QuotaSet | EventKind::ClusterResourcesSet));
-    batch.state_replaced || limit_is_set || !batch.hosts.is_empty() || batch.runners.iter().any(is_off_host)
+    batch.state_replaced || limit_is_set || !batch.hosts.is_empty() || batch.runners.iter().any(has_no_host)
 }
 
 #[cfg(test)]
@@ -258,12 +263,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_relevant_changes_trigger_a_new_plan() {
+    fn only_useful_changes_trigger_a_new_plan() {
         let state = State::new();
         let host = "0000000001".parse::<HostId>().unwrap();
         let batch = AppliedBatch { hosts: vec![host], ..AppliedBatch::default() };
-        assert!(may_help(&state, &batch));
-        assert!(may_help(&state, &AppliedBatch { state_replaced: true, ..AppliedBatch::default() }));
-        assert!(!may_help(&state, &AppliedBatch { index: 9, ..AppliedBatch::default() }));
+        assert!(is_useful_change(&state, &batch));
+        assert!(is_useful_change(&state, &AppliedBatch { state_replaced: true, ..AppliedBatch::default() }));
+        assert!(!is_useful_change(&state, &AppliedBatch { index: 9, ..AppliedBatch::default() }));
     }
 }

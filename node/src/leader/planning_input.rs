@@ -1,5 +1,7 @@
-//! Computes a placement plan for the queued runners, and the cluster time for which it is made. There is no
-//! I/O and no clock here, so the leader's placement loop and the simulation run the same code.
+//! Plans on which hosts the queued runners (commands that the cluster runs) start. A plan is made for a *cluster time*, which is
+//! the time as given by the timestamps of the Raft entries.
+//!
+//! This module does no I/O and reads no clock, so the leader's placement loop and the simulation tests can run the same code.
 
 use std::time::Duration;
 
@@ -8,59 +10,73 @@ use stratavore_scheduler::{ENTRIES_MAX, Plan, View, plan_entries};
 
 use crate::leader::lease::Moment;
 
-/// Estimates the cluster time between Raft entries. It is this node's wall clock or, if that is behind, the
-/// newest entry's timestamp plus the time elapsed since (rule P4 in docs/protocol.md). Otherwise a clock that
-/// was set back would prolong every back-off until it had caught up.
+/// Estimates the cluster time between Raft entries (rule P4 in docs/protocol.md). The estimate is the later of two times: this
+/// node's wall clock, and the newest entry's timestamp plus the time elapsed since.
+///
+/// The wall clock alone is not enough. If it were set back, every back-off (the pause before a runner restarts) would last until
+/// the clock had caught up.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct StateClock {
+pub struct ClusterClock {
     /// The timestamp of the newest entry.
-    newest: Millis,
+    newest_timestamp: Millis,
     /// The monotonic time at which that timestamp was first seen.
-    since: Moment,
+    first_seen_at: Moment,
 }
 
-impl StateClock {
+impl ClusterClock {
     /// Returns the cluster time, given the newest entry's timestamp, this node's wall clock, and the
-    /// monotonic time `moment`.
-    pub fn read(&mut self, newest: Millis, wall: Millis, moment: Moment) -> Millis {
-        if newest != self.newest {
-            *self = Self { newest, since: moment };
+    /// current monotonic time.
+    pub fn read(&mut self, newest_timestamp: Millis, wall: Millis, monotonic_now: Moment) -> Millis {
+        if newest_timestamp != self.newest_timestamp {
+            *self = Self { newest_timestamp, first_seen_at: monotonic_now };
         }
-        let passed = moment.saturating_sub(self.since);
-        wall.max(newest.plus(u64::try_from(passed.as_millis()).unwrap_or(u64::MAX)))
+        let elapsed = monotonic_now.saturating_sub(self.first_seen_at);
+        wall.max(newest_timestamp.plus(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)))
     }
 }
 
-/// A restored cluster does not know the hosts that joined after its backup, and these *forgotten* hosts may still run its
-/// runners. For this long after a term begins, runners from before the restore are not placed, so that such
-/// hosts can connect (rule P30). An agent tries to reconnect at least this often.
+/// How long the leader waits for *forgotten* hosts after its Raft term begins (rule P30). A cluster that was restored from a
+/// backup has forgotten the hosts that joined after the backup, and those hosts might still be running runners. So runners from
+/// before the restore are not placed until the forgotten hosts have had time to connect. A disconnected host tries to reconnect
+/// at least once in this time.
 pub const FORGOTTEN_HOSTS_WAIT: Moment = Duration::from_secs(15);
 
 /// The result of one check of the queue.
 #[derive(Debug)]
 pub struct QueuePlan {
     pub plan: Plan,
-    /// The time until a new plan is due, because a queued runner's back-off or the wait for forgotten hosts ends.
-    pub due: Option<Duration>,
+    /// The time until a new plan is needed: until the next back-off ends, or the wait for forgotten hosts ends.
+    pub replan_after: Option<Duration>,
     /// The cluster time for which the plan was made.
-    pub at: Millis,
+    pub cluster_time: Millis,
 }
 
 /// How much of [`FORGOTTEN_HOSTS_WAIT`] remains, if this cluster has to wait at all.
-fn remaining_host_wait(state: &State, moment: Moment) -> Option<Duration> {
-    FORGOTTEN_HOSTS_WAIT.checked_sub(moment).filter(|rest| !rest.is_zero() && state.may_have_forgotten())
+fn remaining_host_wait(state: &State, term_age: Moment) -> Option<Duration> {
+    FORGOTTEN_HOSTS_WAIT
+        .checked_sub(term_age)
+        .filter(|rest| !rest.is_zero() && state.might_have_forgotten_hosts())
 }
 
-/// Makes a plan, or returns `None` if no runner is queued. `moment` is the time since the term began.
-pub fn plan_queue(clock: &mut StateClock, state: &State, wall: Millis, moment: Moment) -> Option<QueuePlan> {
-    let at = clock.read(state.now(), wall, moment);
-    let back_off = state.backing_off(at).next().map(|(until, _)| Duration::from_millis(until.since(at)));
-    let host_wait = remaining_host_wait(state, moment);
-    let due = back_off.into_iter().chain(host_wait).min();
+/// Makes a plan, or returns `None` if no runner is queued. `term_age` is the time since the Raft term began. It also serves as
+/// the monotonic time for `clock`.
+pub fn plan_queue(
+    clock: &mut ClusterClock,
+    state: &State,
+    wall: Millis,
+    term_age: Moment,
+) -> Option<QueuePlan> {
+    let at = clock.read(state.now(), wall, term_age);
+    let back_off_left =
+        state.runners_in_back_off(at).next().map(|(until, _)| Duration::from_millis(until.since(at)));
+    let host_wait = remaining_host_wait(state, term_age);
+    let replan_after = back_off_left.into_iter().chain(host_wait).min();
+    // `View` is the scheduler's input. `expecting_hosts(true)` holds back the runners from before a restore. The plan's
+    // placements fill at most `ENTRIES_MAX` Raft entries.
     (state.queue().len() > 0).then(|| QueuePlan {
         plan: plan_entries(&View::of(state).expecting_hosts(host_wait.is_some()), at, ENTRIES_MAX),
-        due,
-        at,
+        replan_after,
+        cluster_time: at,
     })
 }
 
@@ -75,7 +91,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p30_only_a_restored_cluster_waits_for_hosts_and_not_for_long() {
+    fn p30_only_a_restored_cluster_waits_for_hosts_and_the_wait_is_limited() {
+        // `raised_at_index` is the Raft index of the latest restore, or 0 if the cluster was never restored.
         let state = |raised_at_index| {
             let (ca_cert_der, ca_key_der) = (vec![], SecretBytes::new(vec![]));
             State::from_rows([Row::Cluster(Arc::new(ClusterRecord {
@@ -105,12 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn p4_state_time_goes_on_while_this_clock_is_behind() {
-        let mut clock = StateClock::default();
-        let later = Duration::from_millis;
-        assert_eq!(clock.read(Millis(1000), Millis(5000), later(0)), Millis(5000));
-        assert_eq!(clock.read(Millis(9000), Millis(5000), later(100)), Millis(9000));
-        assert_eq!(clock.read(Millis(9000), Millis(5010), later(700)), Millis(9600));
-        assert_eq!(clock.read(Millis(9600), Millis(5020), later(800)), Millis(9600));
+    fn p4_cluster_time_advances_while_the_wall_clock_is_behind() {
+        let mut clock = ClusterClock::default();
+        let monotonic = Duration::from_millis;
+        assert_eq!(clock.read(Millis(1000), Millis(5000), monotonic(0)), Millis(5000));
+        assert_eq!(clock.read(Millis(9000), Millis(5000), monotonic(100)), Millis(9000));
+        assert_eq!(clock.read(Millis(9000), Millis(5010), monotonic(700)), Millis(9600));
+        assert_eq!(clock.read(Millis(9600), Millis(5020), monotonic(800)), Millis(9600));
     }
 }

@@ -1,5 +1,6 @@
-//! The leader's loop for work at set times. It *fires* each schedule that is due, which launches the
-//! schedule's runners, and it stops runners that have exceeded their time limit.
+//! The leader's loop for work that is due at set times. It *fires* each schedule that is due, which means that it launches the
+//! schedule's runners. A *runner* is one command that the cluster runs. The loop also stops runners that have exceeded their time
+//! limit.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::convert::id;
 use crate::cron;
 use crate::leader::Term;
-use crate::project_file::{ProjectFiles, is_on_hosts};
+use crate::project_file::{ProjectFiles, uses_project_dir_on_hosts};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -21,8 +22,8 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let now = term.now();
-            let fresh_id = || id::random().ok().map(RunnerId::from_random);
-            let commands = term.raft.read(|state| due(state, now, fresh_id));
+            let new_runner_id = || id::random().ok().map(RunnerId::from_random);
+            let commands = term.raft.read(|state| due_schedule_commands(state, now, new_runner_id));
             let file_reads = commands.into_iter().map(|command| Box::pin(with_project_file(&files, command)));
             for command in futures::future::join_all(file_reads).await {
                 if let Err(error) = term.propose(command).await {
@@ -35,28 +36,47 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
     stop.run_until_cancelled(work).await;
 }
 
-/// Returns the commands that are due at `now`. `fresh_id` generates the id of a new runner.
-pub fn due(state: &State, now: Millis, mut fresh_id: impl FnMut() -> Option<RunnerId>) -> Vec<Command> {
-    let overdue = state.overdue(now.max(state.now())).next().map(|_| Command::StopOverdue(StopOverdue {}));
-    overdue
+/// Returns the Raft commands that the leader must propose at `now`. `new_runner_id` generates the id of a new runner.
+pub fn due_schedule_commands(
+    state: &State,
+    now: Millis,
+    mut new_runner_id: impl FnMut() -> Option<RunnerId>,
+) -> Vec<Command> {
+    // A runner is overdue if it has exceeded its time limit. `state.now()` is the cluster time in the replicated state, which can
+    // be ahead of `now`. `StopOverdue` finds the overdue runners itself, so this only checks whether any runner is overdue.
+    let stop_overdue =
+        state.overdue(now.max(state.now())).next().map(|_| Command::StopOverdue(StopOverdue {}));
+    stop_overdue
         .into_iter()
-        .chain(state.schedules().filter_map(|schedule| fire(schedule, now, &mut fresh_id)))
+        .chain(
+            state.schedules().filter_map(|schedule| fire_command_if_due(schedule, now, &mut new_runner_id)),
+        )
         .collect()
 }
 
-/// Adds the project's current settings file to a `FireSchedule` command, as a manual launch would read it.
-/// If the file is broken, nobody is present to fix it, so the schedule uses the file as it was when the schedule
-/// was created. Nothing is read unless the launch uses the project's directory on the hosts (`is_on_hosts`).
+/// Adds the project's current settings file to a `FireSchedule` command, so that the runners get the same settings as in a manual
+/// launch. If the file is unreadable or invalid, the launch still goes ahead, because no user is waiting to see the error. It
+/// then uses the copy of the file that was stored when the schedule was created.
+///
+/// The file lies in the project's directory on the hosts. It is not read if the runners work elsewhere, such as in an empty
+/// directory or on uploaded files.
 async fn with_project_file(files: &ProjectFiles, mut command: Command) -> Command {
     if let Command::FireSchedule(fire) = &mut command
-        && let Some(row) = files
-            .raft
-            .read(|state| state.schedule(&fire.id).filter(|row| is_on_hosts(state, &row.spec)).cloned())
+        && let Some(schedule) = files.raft.read(|state| {
+            state
+                .schedule(&fire.id)
+                .filter(|schedule| uses_project_dir_on_hosts(state, &schedule.spec))
+                .cloned()
+        })
     {
-        match files.read(&row.created_by, &row.project, &row.spec).await {
+        match files.read(&schedule.created_by, &schedule.project, &schedule.spec).await {
             Ok(loaded) => fire.file = loaded.file.map(Box::new),
             Err(error) => {
-                tracing::warn!(schedule = row.id, %error, "the schedule fires with the project file as it was when the schedule was created")
+                tracing::warn!(
+                    schedule = schedule.id,
+                    %error,
+                    "the schedule fires with the project file as it was when the schedule was created"
+                )
             }
         }
     }
@@ -64,20 +84,29 @@ async fn with_project_file(files: &ProjectFiles, mut command: Command) -> Comman
 }
 
 /// Builds the command that fires `schedule`, if it is due. The next occurrence is computed from `now`, so a
-/// schedule that missed several in an outage fires only once.
-fn fire(
+/// schedule that missed several occurrences during an outage fires only once.
+fn fire_command_if_due(
     schedule: &ScheduleRecord,
     now: Millis,
-    mut fresh_id: impl FnMut() -> Option<RunnerId>,
+    mut new_runner_id: impl FnMut() -> Option<RunnerId>,
 ) -> Option<Command> {
     let due_at = schedule.next_at.filter(|at| *at <= now)?;
     // A schedule without a cron pattern fires only once.
     let next_at = match schedule.cron.as_str() {
         "" => None,
-        pattern => cron::next(pattern, &schedule.time_zone, now)
-            .inspect_err(|error| tracing::error!(schedule = schedule.id, %error, next = error.next, "it cannot fire while this node leads")).ok()?,
+        pattern => cron::next_occurrence(pattern, &schedule.time_zone, now)
+            .inspect_err(|error| {
+                // `error.next` is advice on how to fix the error.
+                tracing::error!(
+                    schedule = schedule.id,
+                    %error,
+                    next = error.next,
+                    "this node cannot compute the schedule's next time, so the schedule does not fire while this node leads"
+                )
+            })
+            .ok()?,
     };
-    let runners = (0..schedule.count).map(|_| fresh_id()).collect::<Option<_>>()?;
+    let runners = (0..schedule.count).map(|_| new_runner_id()).collect::<Option<_>>()?;
     Some(Command::FireSchedule(FireSchedule {
         id: schedule.id.clone(),
         due_at,

@@ -1,8 +1,9 @@
-//! Proposes a launch and the placement of its runners in one Raft append, so that the runners start after one
-//! disk sync instead of two.
+//! Proposes a launch and the placement of its runners in one Raft append, so that the runners start after one disk sync instead
+//! of two. A *runner* is a command that the cluster runs, a *launch* is a request to start runners, and a *placement* assigns a
+//! runner to a host.
 //!
-//! The placement is speculative: it is planned before the launch is applied. The state machine checks every
-//! placement again, and the leader's normal placement loop handles the runners whose placement it refuses.
+//! The placements are speculative: they are planned before the launch is applied. The state machine checks each of them again. If
+//! it refuses one, the leader's normal placement loop finds a host for that runner.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +15,10 @@ use stratavore_scheduler::View;
 use tokio::sync::Semaphore;
 
 use crate::leader::placement::PlacementCounters;
-use crate::propose::{is_transient, until_committed};
+use crate::propose::{is_transient, propose_until_committed};
 
-/// Only one speculative placement may be in flight, because a second would not know which hosts the first has
-/// chosen. The placement loop plans the launches that arrive meanwhile in batches, which suits a busy
-/// cluster.
+/// Only one speculative proposal is allowed at a time, because a second would not know which hosts the first has chosen. Launches
+/// that arrive in the meantime are left to the placement loop. That loop works in batches, which is efficient in a busy cluster.
 const IN_FLIGHT_MAX: usize = 1;
 
 /// Proposes launches together with their placements.
@@ -34,11 +34,12 @@ impl SpeculativePlacer {
         Self { raft, counters, permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
     }
 
-    /// Proposes the entry until its outcome is known. A launch is proposed together with its placements, if they can be predicted. A
-    /// retry may commit the entry twice, so it must be idempotent (see [`until_committed`]).
+    /// Proposes the entry, and retries until its outcome is known. If the entry is a launch whose placements can be predicted,
+    /// they are proposed with it. The entry must be idempotent, because a retry might commit it twice (see
+    /// [`propose_until_committed`]).
     ///
     /// # Errors
-    /// As [`until_committed`].
+    /// Fails in the same cases as [`propose_until_committed`].
     pub(crate) async fn propose(&self, entry: Entry, max_wait: Duration) -> Result<Applied, ProposeError> {
         if let Some(outcome) = self.try_speculative(&entry).await {
             match outcome {
@@ -46,32 +47,34 @@ impl SpeculativePlacer {
                 final_outcome => return final_outcome,
             }
         }
-        until_committed(&self.raft, entry, max_wait).await
+        propose_until_committed(&self.raft, entry, max_wait).await
     }
 
     /// Makes one attempt to propose a launch together with its placements. Returns `None`, having proposed
-    /// nothing, if the entry is no launch or cannot be placed speculatively now.
+    /// nothing, if the entry is not a launch or cannot be placed speculatively now.
     async fn try_speculative(&self, entry: &Entry) -> Option<Result<Applied, ProposeError>> {
         let Command::Launch(launch) = &entry.command else { return None };
         let _permit = self.permits.try_acquire().ok()?;
-        // Plan with the timestamp that both entries will carry, which comes from the leader's clock (rule P4 in docs/protocol.md).
+        // The launch and its placements become two Raft entries with the same timestamp, which comes from the leader's clock
+        // (rule P4 in docs/protocol.md). Plan with that timestamp.
         let entry = &Entry { at: self.raft.leader_time_or(entry.at), ..entry.clone() };
-        let assign = self.assign(launch, entry)?;
-        let outcome = self.raft.propose_speculative(entry.clone(), assign).await;
-        Some(outcome.map(|(launched, assigned)| {
-            if let Some(assigned) = assigned {
-                self.counters.assigned(&assigned.reply);
+        let assign_entry = self.build_assign_entry(launch, entry)?;
+        let outcome = self.raft.propose_speculative(entry.clone(), assign_entry).await;
+        Some(outcome.map(|(launch_result, assign_result)| {
+            if let Some(assign_result) = assign_result {
+                self.counters.count_reply(&assign_result.reply);
             }
-            launched
+            launch_result
         }))
     }
 
-    /// Builds the placement entry that follows the launch. It is valid only in this node's current term as
-    /// leader (rule P7).
-    fn assign(&self, launch: &Launch, entry: &Entry) -> Option<Entry> {
+    /// Builds the `Assign` entry, which holds the placements and follows the launch in the Raft log. That entry is valid only in
+    /// this leader's current term (rule P7). Returns `None` if this node is not the leader, or if no placements can be predicted.
+    fn build_assign_entry(&self, launch: &Launch, entry: &Entry) -> Option<Entry> {
         let leadership = *self.raft.leadership().borrow();
-        let placements =
-            leadership.is_leader.then(|| self.raft.read(|state| placements(state, launch, entry.at)))?;
+        let placements = leadership
+            .is_leader
+            .then(|| self.raft.read(|state| predict_placements(state, launch, entry.at)))?;
         if placements.is_empty() {
             return None;
         }
@@ -81,37 +84,42 @@ impl SpeculativePlacer {
     }
 }
 
-/// Predicts a host for each runner of the launch. The result is empty if any runner would have to wait, or if
-/// the launch will be refused.
-pub fn placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> {
+/// Predicts a host for each runner of the launch. The result is empty if any runner would have to wait, if the launch will be
+/// refused, or if the hosts cannot be chosen in advance.
+pub fn predict_placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> {
     let Some(project) = state.project(&launch.project) else { return Vec::new() };
-    // The admitted runners are those that count against the project's quota.
-    let free_quota = project.max_runners.saturating_sub(state.admitted(&launch.project)) as usize;
+    // Each runner belongs to a project. The *admitted* runners are those that already count against the project's `max_runners`.
+    let free_runner_quota =
+        project.max_runners.saturating_sub(state.admitted_runner_count(&launch.project)) as usize;
+    if free_runner_quota < launch.ids.len() {
+        return Vec::new();
+    }
     // The only host that the launch allows, if it names one.
-    let pinned = match launch.spec.host.as_str() {
+    let pinned_host = match launch.spec.host.as_str() {
         "" => None,
         host => match query::resolve_host(state, host) {
             Ok(host) => Some(host.id),
             Err(_) => return Vec::new(),
         },
     };
-    // A resumed session is left to the placement loop, which knows which host has its files.
-    if free_quota < launch.ids.len() || launch.spec.session.as_ref().is_some_and(|session| session.resumes) {
+    // If the launch resumes a coding agent's session, leave it to the placement loop, which knows the host that has the session's
+    // files.
+    if launch.spec.session.as_ref().is_some_and(|session| session.resumes) {
         return Vec::new();
     }
-    // Placement constraints are incomplete until the state machine has applied the launch.
+    // The state machine validates and completes the placement constraints when it applies the launch, so they cannot be used yet.
     if launch.spec.constraints.is_some() {
         return Vec::new();
     }
-    // The launch must not exceed any other quota either.
-    if stratavore_model::quota::Usage::of(state)
-        .excess(&launch.project, &launch.spec, launch.ids.len())
+    // The launch must also fit the quotas other than `max_runners`.
+    if stratavore_model::quota::Usage::from_state(state)
+        .exceeded_quota(&launch.project, &launch.spec, launch.ids.len())
         .is_some()
     {
         return Vec::new();
     }
     // What each runner requires of its host.
-    let need = Need::of_spec(&launch.spec, pinned);
+    let need = Need::of_spec(&launch.spec, pinned_host);
     let now = at.max(state.now());
     let hosts = stratavore_scheduler::plan_speculatively(&View::of(state), &need, launch.ids.len(), now);
     if hosts.len() < launch.ids.len() {

@@ -1,6 +1,8 @@
-//! Decides when the leader trims the replicated state, that is, deletes old events, ended runners and the ids of old
-//! requests (rule P26 in docs/protocol.md). There is no I/O and no clock here, so the simulation tests run the same code. Time is passed
-//! in as a [`Moment`]: the duration since some fixed point.
+//! Decides when the leader trims the replicated state (rule P26 in docs/protocol.md). A trim deletes old events, the records of
+//! ended runners (commands that the cluster ran), and the ids of old requests, which were kept to recognise retries.
+//!
+//! This file does no I/O and reads no clock, so that the simulation tests can run the same code. Time is passed in as a
+//! [`Moment`]: the duration since some fixed point.
 
 use std::time::Duration;
 
@@ -9,46 +11,48 @@ use stratavore_model::command::Trim;
 
 use crate::leader::lease::Moment;
 
-/// The interval between trims in a cluster with little activity.
+/// A routine trim is due after this time, provided that the Raft log has new entries.
 const TRIM_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// A trim is also due after this many Raft entries.
+/// A routine trim is also due after this many new Raft entries.
 const ENTRIES_PER_TRIM: u64 = 20_000;
 
-/// Remembers the latest trim of one leader.
+/// Decides when the next trim is due, based on this leader's latest trim.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Trimming {
+pub struct TrimSchedule {
     /// The time and the Raft index of the latest trim.
-    last: Option<(Moment, u64)>,
+    last_trim: Option<(Moment, u64)>,
 }
 
-impl Trimming {
+impl TrimSchedule {
     /// How often the leader calls [`Self::is_due`].
     pub const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-    /// Whether a trim is due, given `state` at the Raft index `applied`. One trim deletes a bounded number of
-    /// rows, so this stays true until every table is within its limit. In an idle cluster it then stays
-    /// false.
+    /// Whether a trim is due. `state` is the replicated state as of the Raft index `applied_index`.
+    ///
+    /// Besides the routine trims, a trim is due while a table of the state is over its size limit. Fixing that can take
+    /// several trims, because each deletes a bounded number of rows.
     #[must_use]
-    pub fn is_due(&self, now: Moment, applied: u64, state: &State) -> bool {
-        let Some((last_time, last_index)) = self.last else { return true };
-        let new_entries = applied.saturating_sub(last_index);
+    pub fn is_due(&self, now: Moment, applied_index: u64, state: &State) -> bool {
+        let Some((last_time, last_index)) = self.last_trim else { return true };
+        let new_entries = applied_index.saturating_sub(last_index);
         let is_routine_due = new_entries >= ENTRIES_PER_TRIM
             || (new_entries > 0 && now.saturating_sub(last_time) >= TRIM_INTERVAL);
         is_routine_due || Trim::is_due(state)
     }
 
-    /// The time since the last trim. The state machine uses it to limit deletion by age, so that a jump of
-    /// the wall clock cannot expire everything (rule P4).
+    /// The time since the last trim, or 0 before the first. The trim command carries this value. It measures the age of data
+    /// on a clock of its own, and advances that clock by at most a fixed multiple of this value. A jump of the wall clock thus
+    /// cannot make everything expire at once (rule P4).
     #[must_use]
     pub fn elapsed_ms(&self, now: Moment) -> u64 {
-        let elapsed = self.last.map_or(Duration::ZERO, |(last_time, _)| now.saturating_sub(last_time));
+        let elapsed = self.last_trim.map_or(Duration::ZERO, |(last_time, _)| now.saturating_sub(last_time));
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Records that the trim decided at `now` was committed at `index`.
     pub const fn record_trim(&mut self, now: Moment, index: u64) {
-        self.last = Some((now, index));
+        self.last_trim = Some((now, index));
     }
 }
 
@@ -57,16 +61,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trim_is_due_at_first_and_then_after_many_entries_or_an_hour_with_entries() {
+    fn a_trim_is_due_at_the_start_after_many_entries_and_after_an_hour_with_any_new_entry() {
         let (state, hour) = (State::new(), Duration::from_secs(3600));
-        let mut trimming = Trimming::default();
-        assert!(trimming.is_due(hour, 7, &state));
-        assert_eq!(trimming.elapsed_ms(hour), 0);
-        trimming.record_trim(hour, 8);
-        assert!(!trimming.is_due(90 * hour, 8, &state), "no entry since the last trim");
-        assert!(!trimming.is_due(hour, 8 + ENTRIES_PER_TRIM - 1, &state));
-        assert!(trimming.is_due(hour, 8 + ENTRIES_PER_TRIM, &state));
-        assert!(trimming.is_due(2 * hour, 9, &state));
-        assert_eq!(trimming.elapsed_ms(2 * hour), 3_600_000);
+        let mut schedule = TrimSchedule::default();
+        assert!(schedule.is_due(hour, 7, &state));
+        assert_eq!(schedule.elapsed_ms(hour), 0);
+        schedule.record_trim(hour, 8);
+        assert!(!schedule.is_due(90 * hour, 8, &state), "no entry since the last trim");
+        assert!(!schedule.is_due(hour, 8 + ENTRIES_PER_TRIM - 1, &state));
+        assert!(schedule.is_due(hour, 8 + ENTRIES_PER_TRIM, &state));
+        assert!(schedule.is_due(2 * hour, 9, &state));
+        assert_eq!(schedule.elapsed_ms(2 * hour), 3_600_000);
     }
 }

@@ -1,9 +1,12 @@
-//! Issues certificates for public keys that are registered in the replicated state. The cluster's CAs and
-//! their private keys are part of that state, so any node can issue.
+//! Issues certificates for public keys that are registered in the replicated state. The cluster's certificate authorities (CAs)
+//! and their private keys are part of that state, so any node can issue certificates.
 //!
-//! The cluster gets a new CA when a node is removed. A peer may know only an older CA, so each node has one
-//! certificate from every CA. Hosts and users are admitted by their registered key, so it does not matter
-//! which CA signed their certificates.
+//! A *node* is a member of the Raft cluster. A *host* is a machine that runs commands for the cluster, and the *host agent* is
+//! its daemon.
+//!
+//! The cluster gets a new CA when a node is removed, because that node still has the old CA's key. Whoever connects to a node
+//! might know only an older CA, so each node has one certificate from every CA. A host or user needs only one certificate, from
+//! any of the CAs, because nodes recognise hosts and users by their registered public keys.
 
 use std::net::IpAddr;
 
@@ -27,11 +30,11 @@ pub(crate) enum IssueError {
     Refused(#[from] Rejected),
     #[error(transparent)]
     NotCommitted(#[from] ProposeError),
-    #[error("the cluster's CA cannot issue: {0}")]
+    #[error("the cluster's CA cannot issue a certificate: {0}")]
     Ca(#[source] stratavore_certs::Error),
     #[error("this node has no cluster state yet")]
     NoCluster,
-    /// This node is out of contact with the leader, so its list of registered keys may be outdated (rule P17
+    /// This node is out of contact with the leader, so its list of registered keys might be outdated (rule P17
     /// in docs/protocol.md).
     #[error("this node has lost touch with the rest of the cluster")]
     Stale,
@@ -63,44 +66,48 @@ impl Issuer {
         &self,
         node: NodeId,
         key: &KeyPair,
-        names: &[String],
+        alt_names: &[String],
     ) -> Result<Option<Credentials>, IssueError> {
         let (actor, key_hash) = (Actor::Node(node), key.public().hash().0);
         let cluster = self.raft.read(|state| {
-            let known = query::admission(state, &key_hash, &actor) == query::Admission::Admitted;
-            state.cluster().filter(|_| known).cloned()
+            let is_registered =
+                query::check_admission(state, &key_hash, &actor) == query::Admission::Admitted;
+            state.cluster().filter(|_| is_registered).cloned()
         });
-        cluster.map(|cluster| node_credentials(&cluster, node, key, names, self.now_s())).transpose()
+        cluster
+            .map(|cluster| node_credentials(&cluster, node, key, alt_names, self.now_unix_seconds()))
+            .transpose()
     }
 
-    /// Issues the first certificate of a node, host or user that is joining. The current CA signs it, because
-    /// the join token contains that CA's hash. `key` must already be registered for `actor`.
+    /// Issues the first certificate of a node, host or user that is joining. The current CA signs it, because the joiner accepts
+    /// only the CA whose hash is in its join token. `key` must already be registered for `actor`.
     ///
     /// # Errors
-    /// This node has no contact with the leader or no state yet, or the CA does not work, which is a bug.
-    pub(crate) fn issue(
+    /// Fails if this node has no contact with the leader, or has no state yet. Also fails if the CA does not work, which would be
+    /// a bug.
+    pub(crate) fn issue_first(
         &self,
         actor: &Actor,
         key: &PublicKey,
-        names: &[String],
+        alt_names: &[String],
     ) -> Result<Issued, IssueError> {
-        self.certify(actor, key, names, ClusterRecord::present_ca)
+        self.issue_with_ca(actor, key, alt_names, ClusterRecord::current_ca)
     }
 
-    /// Renews the certificate of a host or user. The cluster's first CA signs it, because programs of the
-    /// first release know no other CA.
+    /// Issues another certificate to a host or user that has already joined. The cluster's first CA signs it, because clients and
+    /// host agents from Stratavore's first release know no other CA.
     ///
     /// # Errors
-    /// As [`Issuer::issue`].
+    /// As [`Issuer::issue_first`].
     pub(crate) fn reissue(&self, actor: &Actor, key: &PublicKey) -> Result<Issued, IssueError> {
-        self.certify(actor, key, &[], ClusterRecord::first_ca)
+        self.issue_with_ca(actor, key, &[], ClusterRecord::first_ca)
     }
 
-    fn certify(
+    fn issue_with_ca(
         &self,
         actor: &Actor,
         key: &PublicKey,
-        names: &[String],
+        alt_names: &[String],
         select_ca: fn(&ClusterRecord) -> (&[u8], &SecretBytes),
     ) -> Result<Issued, IssueError> {
         if !self.raft.is_fresh() {
@@ -108,24 +115,25 @@ impl Issuer {
         }
         let cluster = self.raft.read(|state| state.cluster().cloned()).ok_or(IssueError::NoCluster)?;
         let (ca_cert, ca_key) = select_ca(&cluster);
-        let identity = convert::identity::identity(cluster.id, actor).ok_or(IssueError::NoCluster)?;
+        let identity = convert::identity::from_actor(cluster.id, actor).ok_or(IssueError::NoCluster)?;
         let ca = Ca::from_parts(ca_cert, ca_key.reveal()).map_err(IssueError::Ca)?;
-        let validity = Validity::for_identity(&identity, self.now_s());
-        let certificate = ca.issue(key, &identity, names, validity).map_err(IssueError::Ca)?;
+        let validity = Validity::for_identity(&identity, self.now_unix_seconds());
+        let certificate = ca.issue(key, &identity, alt_names, validity).map_err(IssueError::Ca)?;
         Ok(Issued { certificate_der: certificate.to_vec(), ca_der: ca_cert.to_vec() })
     }
 
-    fn now_s(&self) -> u64 {
+    /// Reads the clock that timestamps Raft entries, or the system clock (`id::now`) if no such clock has been set.
+    fn now_unix_seconds(&self) -> u64 {
         self.raft.leader_time_or(id::now()).0 / 1000
     }
 
-    /// Registers the key in an agent's certificate request, if it is not `current_key`, and then issues a
-    /// certificate for it.
+    /// Issues a certificate for the public key in a host agent's certificate signing request. If that key is not `current_key`,
+    /// it is registered first.
     async fn renew(&self, actor: Actor, current_key: SpkiHash, csr_der: &[u8]) -> Result<Issued, IssueError> {
         let key = PublicKey::from_csr(csr_der).map_err(IssueError::Request)?;
         let new_key = key.hash().0;
         if new_key != current_key {
-            let command = Command::RegisterKey(RegisterKey { present: current_key, new: new_key });
+            let command = Command::RegisterKey(RegisterKey { current: current_key, new: new_key });
             let entry = Entry { actor: actor.clone(), request_id: None, at: id::now(), term: None, command };
             self.raft.propose(entry).await?.reply.into_result().map(drop::<Reply>)?;
         }
@@ -134,8 +142,9 @@ impl Issuer {
         self.reissue(&actor, &key)
     }
 
-    /// Answers an agent's request for a new certificate. `current_key` is the hash of the key that it connected with.
-    pub(crate) async fn answer(
+    /// Answers a host agent's request for a new certificate. `link` is the agent's connection, and `current_key` is the hash of
+    /// the public key with which the agent connected.
+    pub(crate) async fn answer_certificate_request(
         &self,
         link: &LinkHandle,
         current_key: SpkiHash,
@@ -166,29 +175,29 @@ pub(crate) fn node_credentials(
     cluster: &ClusterRecord,
     node: NodeId,
     key: &KeyPair,
-    names: &[String],
-    now_s: u64,
+    alt_names: &[String],
+    now_unix_seconds: u64,
 ) -> Result<Credentials, IssueError> {
     let identity =
-        convert::identity::identity(cluster.id, &Actor::Node(node)).ok_or(IssueError::NoCluster)?;
-    let validity = Validity::for_identity(&identity, now_s);
-    let certified = |(certificate, ca_key): (&[u8], &SecretBytes)| {
-        let ca = Ca::from_parts(certificate, ca_key.reveal())?;
-        let certificate = ca.issue(&key.public(), &identity, names, validity)?;
+        convert::identity::from_actor(cluster.id, &Actor::Node(node)).ok_or(IssueError::NoCluster)?;
+    let validity = Validity::for_identity(&identity, now_unix_seconds);
+    let credentials_from = |(ca_cert, ca_key): (&[u8], &SecretBytes)| {
+        let ca = Ca::from_parts(ca_cert, ca_key.reveal())?;
+        let certificate = ca.issue(&key.public(), &identity, alt_names, validity)?;
         Credentials::new(ca.certificate_der(), &certificate, key.copy()?)
     };
-    let mut all = cluster.cas().map(|ca| certified(ca).map_err(IssueError::Ca));
+    let mut per_ca = cluster.all_cas().map(|ca| credentials_from(ca).map_err(IssueError::Ca));
     // The current CA comes first.
-    let present = all.next().ok_or(IssueError::NoCluster)??;
-    Ok(present.with_former(all.collect::<Result<_, _>>()?))
+    let current = per_ca.next().ok_or(IssueError::NoCluster)??;
+    Ok(current.with_former(per_ca.collect::<Result<_, _>>()?))
 }
 
-/// The DNS names and IP addresses to put into a node's certificate, so that third-party TLS clients can
-/// verify its host name.
+/// The subject alternative names (DNS names and IP addresses) to put into a node's certificate, so that third-party TLS clients
+/// can verify its host name. `advertised` is the name or IP address at which others reach the node.
 pub(crate) fn server_names(advertised: &str) -> Vec<String> {
-    let mut names = vec![advertised.to_owned()];
+    let mut alt_names = vec![advertised.to_owned()];
     if advertised.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
-        names.push("localhost".to_owned());
+        alt_names.push("localhost".to_owned());
     }
-    names
+    alt_names
 }

@@ -1,7 +1,8 @@
-//! Serves an agent's control stream, the QUIC stream that carries its reports, lease renewals and
-//! instructions. This code takes over after the agent's first message, the hello, has been committed to the
-//! Raft log, and runs until the connection ends. Such an established connection is called a link, and the
-//! `Hub` is this node's table of links.
+//! Serves the control stream of a host agent, the daemon on a host. This QUIC stream carries the node's instructions, the agent's
+//! signs of life, and its reports about its *runners* (the commands that the cluster runs on that host).
+//!
+//! This code takes over after the agent's first message, the *hello*, has been committed to the Raft log, and runs until the
+//! connection ends. Such an established connection is called a *link*, and the `Hub` is this node's table of links.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,8 +14,8 @@ use stratavore_proto::v1::{self, AgentMessage, NodeMessage, agent_message, node_
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::health::counted::EventMetrics;
-use crate::hosts::dispatch::{Connected, DispatchHandle};
+use crate::health::recorded_metrics::EventMetrics;
+use crate::hosts::dispatch::{DispatchHandle, NewLink};
 use crate::identity::admission::{ConnectionGuard, Peer};
 use crate::link::certificate::Issuer;
 use crate::link::hub::{CloseReason, Frame, Hub, LinkHandle};
@@ -28,31 +29,31 @@ const CONTROL_PRIORITY: i32 = 10;
 /// The most queued frames that are combined into one write.
 const WRITE_BATCH: usize = 64;
 
-/// An agent whose hello has been committed. `host_epoch` identifies the period for which the cluster has
-/// admitted the host.
+/// An agent whose hello has been committed.
 pub(crate) struct AcceptedAgent {
     pub(crate) host: HostId,
     /// The identity and key in the agent's certificate.
     pub(crate) peer: Peer,
-    /// The number that the agent gave this connection. A higher number replaces a lower one.
+    /// The number that the agent gave this connection. A connection with a higher number replaces one with a lower number.
     pub(crate) connection: u64,
+    /// Identifies the current admission of the host to the cluster. It changes when the host is admitted anew.
     pub(crate) host_epoch: Epoch,
-    /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
-    /// them.
+    /// The starts of runners that the hello listed. A runner can be started several times, and the `Epoch` identifies one start.
+    /// The agent already knows these starts, so the node does not request them again.
     pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
     /// The runner reports in the hello that are now committed.
     pub(crate) acknowledged: Vec<ObservedKey>,
 }
 
 /// The parts of the node that handle messages from agents.
-pub(crate) struct Upstream {
+pub(crate) struct MessageHandlers {
     /// Takes the agents' reports about their runners, and commits them.
     pub(crate) ingest: IngestHandle,
-    /// Passes lease renewals, the hosts' signs of life, to the leader.
+    /// Passes the agents' signs of life, which are called *renewals*, to the Raft leader.
     pub(crate) renewals: RenewalHandle,
-    /// Renews the agents' certificates.
+    /// Issues new certificates to agents whose certificates will soon expire.
     pub(crate) issuer: Issuer,
-    pub(crate) counted: EventMetrics,
+    pub(crate) metrics: EventMetrics,
 }
 
 /// An established connection to an agent, ready to be served.
@@ -60,15 +61,14 @@ pub(crate) struct AgentLink {
     pub(crate) quic: quinn::Connection,
     pub(crate) send: quinn::SendStream,
     pub(crate) reader: FrameReader<quinn::RecvStream>,
-    /// What the agent's hello has established.
-    pub(crate) greeted: AcceptedAgent,
-    /// Its token is cancelled when the host is removed from the cluster.
+    pub(crate) accepted: AcceptedAgent,
+    /// Provides a cancellation token that is cancelled when the host is removed from the cluster.
     pub(crate) registration: ConnectionGuard,
     pub(crate) hub: Hub,
 }
 
 /// Data that is constant for one connection of an agent.
-struct Agent {
+struct AgentIdentity {
     /// The hash of the public key with which the agent authenticated.
     key_hash: [u8; 32],
     host_epoch: Epoch,
@@ -77,44 +77,49 @@ struct Agent {
 /// Why a link ended.
 enum LinkEnd {
     /// This node closed the link.
-    Cut(CloseReason),
-    /// The agent closed, or the connection broke.
-    Gone(String),
+    ClosedByNode(CloseReason),
+    /// The agent closed the link, or the connection broke.
+    Disconnected(String),
     /// The agent violated the protocol.
-    Protocol(String),
+    ProtocolViolation(String),
 }
 
 impl AgentLink {
     /// Serves the agent until either side ends the link. `dispatch` reaches the task that sends agents their instructions.
-    pub(crate) async fn run(self, dispatch: &DispatchHandle, upstream: Upstream, stop: &CancellationToken) {
-        let Self { quic, send, mut reader, greeted, registration, hub } = self;
-        let (handle, queue) = hub.link(greeted.host, greeted.connection, quic.clone());
+    pub(crate) async fn run(
+        self,
+        dispatch: &DispatchHandle,
+        handlers: MessageHandlers,
+        stop: &CancellationToken,
+    ) {
+        let Self { quic, send, mut reader, accepted, registration, hub } = self;
+        let (handle, queue) = hub.create_link(accepted.host, accepted.connection, quic.clone());
         if !hub.register(&handle) {
             quic.close(close::REPLACED.into(), b"a newer connection of this host is open");
             return;
         }
         send.set_priority(CONTROL_PRIORITY).ok();
-        let host = greeted.host;
-        let connected = Connected {
+        let host = accepted.host;
+        let connected = NewLink {
             link: handle.clone(),
-            host_epoch: greeted.host_epoch,
-            known_starts: greeted.known_starts,
-            acknowledged: greeted.acknowledged,
+            host_epoch: accepted.host_epoch,
+            known_starts: accepted.known_starts,
+            committed_reports: accepted.acknowledged,
         };
-        dispatch.connected(connected).await;
+        dispatch.register_link(connected).await;
         tracing::info!(%host, address = %quic.remote_address(), "agent connected");
-        let agent = Agent { key_hash: greeted.peer.spki, host_epoch: greeted.host_epoch };
+        let agent = AgentIdentity { key_hash: accepted.peer.spki, host_epoch: accepted.host_epoch };
         let mut writer = Writer { send, queue, bytes: BytesMut::new() };
         let end = tokio::select! {
-            end = read_loop(&mut reader, &handle, &agent, &upstream) => end,
+            end = read_loop(&mut reader, &handle, &agent, &handlers) => end,
             end = writer.run() => end,
-            reason = handle.close_requested() => LinkEnd::Cut(reason),
-            () = registration.token().cancelled() => LinkEnd::Cut(CloseReason::Removed),
-            () = stop.cancelled() => LinkEnd::Cut(CloseReason::Stopping),
+            reason = handle.close_requested() => LinkEnd::ClosedByNode(reason),
+            () = registration.cancellation_token().cancelled() => LinkEnd::ClosedByNode(CloseReason::Removed),
+            () = stop.cancelled() => LinkEnd::ClosedByNode(CloseReason::Stopping),
         };
         // Remove the link from the hub first, so that other tasks stop queueing frames for it.
         hub.unregister(&handle);
-        dispatch.disconnected(&handle).await;
+        dispatch.unregister_link(&handle).await;
         Box::pin(close_connection(&quic, &mut writer, end, host)).await;
     }
 }
@@ -122,40 +127,44 @@ impl AgentLink {
 async fn read_loop(
     reader: &mut FrameReader<quinn::RecvStream>,
     handle: &LinkHandle,
-    agent: &Agent,
-    upstream: &Upstream,
+    agent: &AgentIdentity,
+    handlers: &MessageHandlers,
 ) -> LinkEnd {
     loop {
         let message = match reader.next::<AgentMessage>().await {
             Ok(Some(AgentMessage { message: Some(message) })) => message,
             // A newer agent's message that this version does not know.
             Ok(Some(AgentMessage { message: None })) => continue,
-            Ok(None) => return LinkEnd::Gone("agent closed the control stream".to_owned()),
-            Err(FrameError::Io(error)) => return LinkEnd::Gone(error.to_string()),
-            Err(FrameError::Truncated) => return LinkEnd::Gone("connection ended inside a frame".to_owned()),
-            Err(error) => return LinkEnd::Protocol(error.to_string()),
+            Ok(None) => return LinkEnd::Disconnected("agent closed the control stream".to_owned()),
+            Err(FrameError::Io(error)) => return LinkEnd::Disconnected(error.to_string()),
+            Err(FrameError::Truncated) => {
+                return LinkEnd::Disconnected("connection ended inside a frame".to_owned());
+            }
+            Err(error) => return LinkEnd::ProtocolViolation(error.to_string()),
         };
         match message {
-            agent_message::Message::Hello(_) => return LinkEnd::Protocol("second hello".to_owned()),
-            agent_message::Message::Renewal(renewal) => upstream.renewals.submit(handle, renewal),
+            agent_message::Message::Hello(_) => return LinkEnd::ProtocolViolation("second hello".to_owned()),
+            agent_message::Message::Renewal(renewal) => handlers.renewals.submit(handle, renewal),
+            // Reports about runners.
             agent_message::Message::Observed(observed) => {
-                upstream.ingest.submit(handle, agent.host_epoch, observed).await
+                handlers.ingest.submit(handle, agent.host_epoch, observed).await
             }
-            // Boxed because this future is needed only once in weeks, and would otherwise set the size of
-            // every link's task.
+            // The agent asks to renew its certificate; this is unrelated to `Renewal` above. The future is boxed because it is
+            // large but is needed only once every few weeks. Unboxed, it would enlarge the task of every link.
             agent_message::Message::Certificate(request) => {
-                Box::pin(upstream.issuer.answer(handle, agent.key_hash, request)).await;
+                Box::pin(handlers.issuer.answer_certificate_request(handle, agent.key_hash, request)).await;
             }
+            // A periodic report of the host's load. The metrics call it a heartbeat.
             agent_message::Message::Load(load) => {
-                upstream.counted.heartbeat(Duration::from_micros(load.last_rtt_us));
-                handle.report_load(load);
+                handlers.metrics.record_heartbeat(Duration::from_micros(load.last_rtt_us));
+                handle.store_load_report(load);
             }
         }
     }
 }
 
-/// The node-to-agent direction. Frames taken from the queue stay in `bytes` until they are written, so a link can be cut between any two
-/// writes and still end with a complete frame.
+/// Writes frames to the agent. Frames taken from the queue stay in `bytes` until they are written, so even if `run` is cancelled
+/// between two writes, `finish` can still complete the last frame.
 struct Writer {
     send: quinn::SendStream,
     queue: mpsc::Receiver<Frame>,
@@ -168,7 +177,7 @@ impl Writer {
         let mut batch = Vec::new();
         loop {
             if self.queue.recv_many(&mut batch, WRITE_BATCH).await == 0 {
-                return LinkEnd::Cut(CloseReason::Stopping);
+                return LinkEnd::ClosedByNode(CloseReason::Stopping);
             }
             if let Err(end) = self.encode(&mut batch) {
                 return end;
@@ -176,8 +185,8 @@ impl Writer {
             if let Err(end) = self.flush().await {
                 return end;
             }
-            // Free the buffer so that idle links use little memory. The `Welcome` message, which answers the
-            // hello, alone takes kilobytes.
+            // Free the buffer so that idle links use little memory. Otherwise each would keep the kilobytes that were needed for
+            // the reply to its hello.
             self.bytes = BytesMut::new();
         }
     }
@@ -185,15 +194,18 @@ impl Writer {
     fn encode(&mut self, batch: &mut Vec<Frame>) -> Result<(), LinkEnd> {
         for message in batch.drain(..) {
             frame::encode(&*message, &mut self.bytes)
-                .map_err(|error| LinkEnd::Protocol(error.to_string()))?;
+                .map_err(|error| LinkEnd::ProtocolViolation(error.to_string()))?;
         }
         Ok(())
     }
 
     async fn flush(&mut self) -> Result<(), LinkEnd> {
         while !self.bytes.is_empty() {
-            let written =
-                self.send.write(&self.bytes).await.map_err(|error| LinkEnd::Gone(error.to_string()))?;
+            let written = self
+                .send
+                .write(&self.bytes)
+                .await
+                .map_err(|error| LinkEnd::Disconnected(error.to_string()))?;
             self.bytes.advance(written);
         }
         Ok(())
@@ -215,19 +227,19 @@ impl Writer {
 /// Closes the connection. If this node ended the link, it first sends the agent the reason.
 async fn close_connection(quic: &quinn::Connection, writer: &mut Writer, end: LinkEnd, host: HostId) {
     let (code, last_message) = match end {
-        LinkEnd::Gone(reason) => {
+        LinkEnd::Disconnected(reason) => {
             tracing::info!(%host, %reason, "agent gone");
             quic.close(close::ENDED.into(), b"");
             return;
         }
-        LinkEnd::Protocol(reason) => {
+        LinkEnd::ProtocolViolation(reason) => {
             tracing::warn!(%host, %reason, "agent broke the protocol, its connection is closed");
             quic.close(close::PROTOCOL.into(), reason.as_bytes());
             return;
         }
-        LinkEnd::Cut(reason) => close_notice(reason),
+        LinkEnd::ClosedByNode(reason) => close_notice(reason),
     };
-    tracing::info!(%host, code, "agent's connection is closed from this side");
+    tracing::info!(%host, code, "this node is closing the agent's connection");
     tokio::time::timeout(CLOSE_TIMEOUT, writer.finish(last_message)).await.ok();
     quic.close(code.into(), b"");
 }
@@ -247,6 +259,7 @@ fn close_notice(close_reason: CloseReason) -> (u32, Option<node_message::Message
             (close::REPLACED, go_away("replaced", "a newer connection of this host is open"))
         }
         CloseReason::Stopping => (close::STOPPING, go_away("stopping", "the node stops")),
+        // A node is quarantined when its replicated state differs from the majority's. It must then copy the majority's state.
         CloseReason::Quarantined => (close::STOPPING, go_away("stopping", "the node rebuilds its state")),
         CloseReason::ReportFailed => {
             (close::ENDED, go_away("unreported", "a report could not be committed, connect again"))

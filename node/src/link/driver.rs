@@ -1,9 +1,9 @@
-//! A runtime for quinn, the QUIC library, that runs an endpoint's *driver* on a dedicated thread. The driver is the task that reads the
-//! UDP socket to which the agents connect.
+//! A runtime for quinn, the QUIC library, that runs an endpoint's *driver* on a dedicated thread. The driver is the task that
+//! reads the endpoint's UDP socket. The host agents (the daemons on the cluster's hosts) connect to that socket.
 //!
-//! On the shared tokio runtime the driver would read for 50 microseconds at a time, and then wait behind every
-//! ready handshake, each of which takes several hundred microseconds. When thousands of agents reconnect at
-//! once, the socket's buffer would overflow, and each dropped datagram would cost an agent a timeout.
+//! On the shared tokio runtime, the driver would read for 50 microseconds, yield, and then wait until all runnable handshake
+//! tasks had had their turn. Each of those takes several hundred microseconds. When thousands of agents reconnect at once, the
+//! socket's buffer would overflow, and for each dropped datagram an agent would have to wait for a timeout.
 
 use std::fmt;
 use std::io;
@@ -19,10 +19,10 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The runtime of one endpoint.
 pub(super) struct DriverThreadRuntime {
-    /// The thread's own reactor, where the socket is registered.
-    reactor: Handle,
-    /// Passes the endpoint's driver to the thread. All later tasks, which serve connections, run on the
-    /// caller's runtime.
+    /// The tokio runtime of the dedicated thread. The socket is registered with this runtime.
+    thread_runtime: Handle,
+    /// Passes the endpoint's driver to the dedicated thread, and is `None` afterwards. All later tasks, which serve
+    /// connections, run on the shared tokio runtime.
     driver_sender: Mutex<Option<oneshot::Sender<Task>>>,
 }
 
@@ -33,20 +33,20 @@ impl fmt::Debug for DriverThreadRuntime {
 }
 
 impl DriverThreadRuntime {
-    /// Starts the thread; it ends with the endpoint.
+    /// Starts the dedicated thread. The thread ends when the endpoint has shut down.
     ///
     /// # Errors
-    /// The system cannot provide another thread or descriptor.
+    /// Fails if the OS cannot create another thread or file descriptor.
     pub(super) fn new() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_io().build()?;
-        let reactor = runtime.handle().clone();
+        let thread_runtime = runtime.handle().clone();
         let (sender, receiver) = oneshot::channel::<Task>();
         std::thread::Builder::new().name("quic".to_owned()).spawn(move || {
             if let Ok(driver) = receiver.blocking_recv() {
                 runtime.block_on(driver);
             }
         })?;
-        Ok(Self { reactor, driver_sender: Mutex::new(Some(sender)) })
+        Ok(Self { thread_runtime, driver_sender: Mutex::new(Some(sender)) })
     }
 }
 
@@ -58,14 +58,14 @@ impl Runtime for DriverThreadRuntime {
     /// quinn spawns the endpoint's driver first, so the first task goes to the dedicated thread.
     fn spawn(&self, task: Task) {
         match self.driver_sender.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // The send cannot fail, because the thread is blocked waiting for it.
+            // The send cannot fail, because the thread is blocked on the receiver.
             Some(sender) => drop(sender.send(task)),
             None => TokioRuntime.spawn(task),
         }
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let _entered = self.reactor.enter();
+        let _entered = self.thread_runtime.enter();
         TokioRuntime.wrap_udp_socket(socket)
     }
 }
@@ -80,17 +80,18 @@ mod tests {
     use super::*;
     use crate::link::reset;
 
-    /// Much longer than a reply takes, so that only a failing test reaches it.
+    /// Much longer than a reply takes, so that it expires only when the test fails.
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn the_socket_is_served_while_every_worker_is_busy() {
+    async fn the_endpoint_answers_while_the_shared_runtime_is_blocked() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let runtime = Arc::new(DriverThreadRuntime::new().unwrap());
         let endpoint = Endpoint::new(reset::endpoint_config(b"secret"), None, socket, runtime).unwrap();
-        // A packet of an unknown connection is answered with a reset. The test's tokio runtime has one thread, which is blocked here
-        // until the answer has come. So only the dedicated thread can answer.
+        // The endpoint answers a packet of an unknown connection with a QUIC stateless reset, which is shorter than that
+        // packet. The test's tokio runtime has one thread, which blocks in `recv` below, so only the dedicated thread can send
+        // the answer.
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.set_read_timeout(Some(TIMEOUT)).unwrap();
         client.send_to(&[0x40; 100], address).unwrap();

@@ -1,6 +1,5 @@
-//! The QUIC endpoint to which agents connect: its transport settings and its accept loop. The loop limits
-//! concurrent handshakes, so that a flood of new connections cannot starve the agents that are already
-//! connected.
+//! The QUIC endpoint to which host agents (the daemons on the hosts) connect: its transport settings and its accept loop. The
+//! loop limits concurrent handshakes, so that a flood of new connections cannot starve the agents that are already connected.
 
 use std::convert::Infallible;
 use std::net::{SocketAddr, UdpSocket};
@@ -19,37 +18,41 @@ use crate::listen::bounds::HANDSHAKE_TIMEOUT;
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// The most handshakes in progress at once. quinn processes a connection's first packet under the endpoint's lock,
-/// so more would stall the connected agents.
+/// The most handshakes in progress at once. quinn processes a connection's first packet under the endpoint's lock, so too many
+/// handshakes would stall the connected agents.
 const HANDSHAKES_MAX: usize = 64;
 /// With more handshakes than this in progress, a client must first prove its address by answering a QUIC
 /// Retry packet.
 const HANDSHAKES_UNVALIDATED_MAX: usize = 32;
-/// The most connections that may be queued for a handshake or in one. When another node dies, its agents
-/// queue here instead of being refused and backing off. Each queued connection holds a packet or two.
-const WAITING_MAX: usize = 4096;
-/// How long a connection may be queued. This is shorter than the agent's handshake timeout, so the agent gets
-/// a refusal and retries after its back-off.
+/// The most pending connections: those that are queued for a handshake or are performing it. When another node dies, all its
+/// agents reconnect at once. The limit is high, so that they can queue here instead of being refused and backing off. A queued
+/// connection takes little memory: a packet or two.
+const PENDING_MAX: usize = 4096;
+/// The longest time that a connection stays queued. This is shorter than the agent's handshake timeout, so the agent gets a
+/// refusal and retries after its back-off.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long one handshake counts against `HANDSHAKES_MAX`. A slower one continues but frees its permit, so
-/// that a stalled peer cannot block others.
+/// How long one handshake counts against `HANDSHAKES_MAX`. A slower handshake continues but no longer counts, so that a stalled
+/// client cannot block others.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
-/// The most streams that one agent may have open: the control stream and its calls about sessions. QUIC
-/// preallocates a table of this size per agent.
-const OPENED_BY_AGENT_MAX: u32 = 8;
-/// The flow control window of a connection. It bounds both terminal output that viewers have not read and
-/// input that runners have not read.
-const CONNECTION_WINDOW_BYTES: u32 = window::of_connection(window::AGENT_STREAMS_MAX + OPENED_BY_AGENT_MAX);
-/// The largest UDP payload that Ethernet carries. With `MTU_STEP`, MTU discovery reaches it in two probes.
-/// Agents use the same values.
+/// The initial limit on the streams that one host agent can open. It needs one stream for its control messages, and one for each
+/// call that it makes to the node about a coding agent's session. The limit is low because quinn preallocates a table of this
+/// size per connection. The node raises the limit at the first such call.
+const INITIAL_STREAM_LIMIT: u32 = 8;
+/// The flow control window of a connection. Besides the streams that the agent opens, the node may open up to `AGENT_STREAMS_MAX`
+/// streams of its own, for requests and for the terminals of the commands on the host. The window therefore bounds both the
+/// terminal output that users have not read yet and the input that the commands have not read yet.
+const CONNECTION_WINDOW_BYTES: u32 =
+    window::connection_bytes(window::AGENT_STREAMS_MAX + INITIAL_STREAM_LIMIT);
+/// The largest UDP payload that Ethernet carries. Agents use the same value.
 const MTU_MAX: u16 = 1452;
+/// The smallest step of MTU discovery, chosen so that two probes reach `MTU_MAX`. Agents use the same value.
 const MTU_STEP: u16 = 126;
-/// The round-trip time assumed before the first measurement; agents use the same value. QUIC's default of 333
-/// ms makes a lost handshake datagram cost a second.
+/// The round-trip time assumed before the first measurement; agents use the same value. With QUIC's default of 333 ms, a lost
+/// handshake datagram would be resent only after a second.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// Three times the agent's keep-alive interval of 15 s.
 const IDLE_TIMEOUT_MS: u32 = 45_000;
-/// How long closing connections may take to send their close frames.
+/// How long shutdown waits for the connections to send their close frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The endpoint that accepts agents' connections.
@@ -61,8 +64,8 @@ pub(crate) struct AgentEndpoint {
 }
 
 impl AgentEndpoint {
-    /// Creates the endpoint on a bound socket. The key for stateless resets is derived from `secret`; see
-    /// [`reset::endpoint_config`].
+    /// Creates the endpoint on a bound socket. `secret` yields the key for QUIC's stateless resets, with which a restarted node
+    /// tells agents that their old connections are gone; see [`reset::endpoint_config`].
     ///
     /// # Errors
     /// The TLS configuration does not suit QUIC, or the socket is unusable.
@@ -76,23 +79,24 @@ impl AgentEndpoint {
         let config = server_config(tls.borrow().clone())?;
         let open =
             |runtime| Endpoint::new(reset::endpoint_config(secret), Some(config), socket, Arc::new(runtime));
+        // This runtime reads the socket on a dedicated thread, so that handshakes cannot delay the reading.
         let endpoint = DriverThreadRuntime::new()
             .and_then(open)
             .map_err(|error| Failure::generic("cannot open the QUIC endpoint", &error))?;
         Ok(Self { endpoint, handshaker: Arc::new(handshaker), tasks })
     }
 
-    /// Starts accepting agents; a new certificate reaches new connections as soon as `tls` changes.
+    /// Starts accepting agents. When `tls` changes, new connections use the new certificate.
     pub(crate) fn start(self, tls: watch::Receiver<Arc<rustls::ServerConfig>>) {
         let tasks = self.tasks.clone();
-        tasks.spawn(TaskKind::Link, async move { self.run(tls).await });
+        tasks.spawn(TaskKind::AcceptAgents, async move { self.run(tls).await });
     }
 
     async fn run(self, mut tls: watch::Receiver<Arc<rustls::ServerConfig>>) -> Result<(), Infallible> {
-        let stop = self.tasks.token().clone();
+        let stop = self.tasks.cancellation_token().clone();
         let limits = HandshakeLimits {
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            pending: Arc::new(Semaphore::new(PENDING_MAX)),
         };
         loop {
             tokio::select! {
@@ -120,11 +124,11 @@ impl AgentEndpoint {
         let address = incoming.remote_address();
         let is_busy = limits.handshakes.available_permits() < HANDSHAKES_MAX - HANDSHAKES_UNVALIDATED_MAX;
         if is_busy && !incoming.remote_address_validated() {
-            // Fails only for validated addresses, which this one is not.
+            // `retry` fails only if the address is already validated, so it cannot fail here.
             incoming.retry().ok();
             return;
         }
-        let Ok(queue_permit) = limits.waiting.clone().try_acquire_owned() else {
+        let Ok(pending_permit) = limits.pending.clone().try_acquire_owned() else {
             tracing::debug!(%address, "too many handshakes, agent refused for now");
             incoming.refuse();
             return;
@@ -136,43 +140,43 @@ impl AgentEndpoint {
                 incoming.refuse();
                 return;
             };
-            let connected = connect(incoming, address, permit).await;
-            drop(queue_permit);
+            let connected = perform_handshake(incoming, address, permit).await;
+            drop(pending_permit);
             if let Some(quic) = connected {
                 handshaker.serve_connection(quic).await;
             }
         });
     }
 
-    /// Returns a handle with which shutdown can wait until the close frames are sent.
-    pub(crate) fn close_waiter(&self) -> CloseWaiter {
-        CloseWaiter { endpoint: self.endpoint.clone() }
+    /// Returns a handle with which to close the endpoint at shutdown.
+    pub(crate) fn closer(&self) -> EndpointCloser {
+        EndpointCloser { endpoint: self.endpoint.clone() }
     }
 }
 
-/// Limits on what new connections may hold.
+/// The semaphores that limit the number of new connections.
 struct HandshakeLimits {
     /// One permit for each handshake in progress.
     handshakes: Arc<Semaphore>,
-    /// One permit for each connection that is queued for a handshake or in one.
-    waiting: Arc<Semaphore>,
+    /// One permit for each connection that is queued for a handshake or is performing it.
+    pending: Arc<Semaphore>,
 }
 
 /// Closes the endpoint at shutdown, and waits until the agents have been notified.
-pub(crate) struct CloseWaiter {
+pub(crate) struct EndpointCloser {
     endpoint: Endpoint,
 }
 
-impl CloseWaiter {
+impl EndpointCloser {
     /// Closes all remaining connections and waits up to `CLOSE_TIMEOUT` for that to finish.
-    pub(crate) async fn wait(&self) {
+    pub(crate) async fn close_and_wait(&self) {
         self.endpoint.close(VarInt::from_u32(super::close::STOPPING), b"node stopping");
         tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await.ok();
     }
 }
 
-/// Performs the QUIC handshake, and holds `permit` for at most `PERMIT_HOLD_MAX` of it.
-async fn connect(
+/// Performs the QUIC handshake. Releases `permit` when the handshake ends or after `PERMIT_HOLD_MAX`, whichever comes first.
+async fn perform_handshake(
     incoming: Incoming,
     address: SocketAddr,
     permit: OwnedSemaphorePermit,
@@ -200,7 +204,7 @@ async fn connect(
 
 fn server_config(tls: Arc<rustls::ServerConfig>) -> Result<ServerConfig, Failure> {
     let crypto = QuicServerConfig::try_from(tls).map_err(|error| {
-        Failure::saying(Code::Generic, format!("the TLS configuration does not suit QUIC: {error}"), "")
+        Failure::from_message(Code::Generic, format!("the TLS configuration does not suit QUIC: {error}"), "")
     })?;
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(Arc::new(transport()));
@@ -212,7 +216,7 @@ fn transport() -> TransportConfig {
     mtu.upper_bound(MTU_MAX).minimum_change(MTU_STEP);
     let mut transport = TransportConfig::default();
     transport
-        .max_concurrent_bidi_streams(VarInt::from_u32(OPENED_BY_AGENT_MAX))
+        .max_concurrent_bidi_streams(VarInt::from_u32(INITIAL_STREAM_LIMIT))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(window::STREAM_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))

@@ -1,8 +1,10 @@
-//! Handles a new QUIC connection from an agent. The agent sends a `Hello`; this node checks it, commits it to
-//! the Raft log, and then either refuses the agent or serves the connection as that host's *link* until it
-//! ends.
+//! Handles a new QUIC connection from a host agent, the daemon that runs the cluster's commands (*runners*) on one host. The
+//! agent sends a `Hello` message, which this node checks and commits to the Raft log. The node then either refuses the agent or
+//! serves the connection until it ends. An accepted connection is called the host's *link*.
 //!
-//! Committing the hello gives the host its *host epoch*, which identifies one admission of that host to the cluster.
+//! Committing the hello determines the *host epoch*, which identifies the period in which the host counts as present. That
+//! period can span several links. It lasts until the host reboots, or is silent for so long that the cluster declares its runners
+//! dead.
 
 use stratavore_model::{Actor, Epoch, HostId, NodeId, ObservedKey};
 use stratavore_proto::frame::{self, FrameReader};
@@ -11,21 +13,23 @@ use stratavore_proto::{AGENT_PROTOCOL_MAX, AGENT_PROTOCOL_MIN};
 use stratavore_raft::{Handle, ProposeError};
 
 use crate::convert::id;
-use crate::health::counted::EventMetrics;
 use crate::health::quarantine::Quarantine;
+use crate::health::recorded_metrics::EventMetrics;
 use crate::hosts::dispatch::DispatchHandle;
 use crate::identity::admission::{Connections, Peer};
 use crate::link::certificate::Issuer;
-use crate::link::control::{AcceptedAgent, AgentLink, Upstream};
-use crate::link::hello::{Refusal, check_cluster, hello_entry, known_starts, outcome};
+use crate::link::control::{AcceptedAgent, AgentLink, MessageHandlers};
+use crate::link::hello::{
+    Refusal, already_started_runners, check_cluster, hello_entry, interpret_hello_reply,
+};
 use crate::link::hub::Hub;
 use crate::link::ingest::IngestHandle;
 use crate::link::{HELLO_TIMEOUT, LINKS_MAX, close};
 use crate::peer::renewals::RenewalHandle;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// The longest version string or boot id that is stored in the replicated state. Real ones have 5 and 36
-/// characters.
+/// The size limit for the agent's version string and the host's boot id, which are both stored in the replicated state. The
+/// limit is generous: a typical version has 5 characters, and a boot id has 36.
 const TEXT_BYTES_MAX: usize = 128;
 
 /// The parts of the node that are needed to accept and serve an agent.
@@ -34,22 +38,22 @@ pub(crate) struct Handshaker {
     pub(crate) raft: Handle,
     /// The links of this node, by host.
     pub(crate) hub: Hub,
-    /// Every open connection of this node, so that those of a removed identity can be closed.
+    /// Every open connection of this node, so that those of a removed host, node or user can be closed.
     pub(crate) connections: Connections,
-    /// Tells the task that sends orders to the hosts about their links.
+    /// The handle of the task that tells hosts which runners to run. That task is notified when a link opens or closes.
     pub(crate) dispatch: DispatchHandle,
-    /// Takes the agents' reports about their runners.
+    /// Receives the agents' reports about their runners.
     pub(crate) ingest: IngestHandle,
-    /// Passes the agents' lease renewals on to the leader.
+    /// Forwards lease renewals, the agents' periodic signs of life, to the leader.
     pub(crate) renewals: RenewalHandle,
     /// Issues certificates.
     pub(crate) issuer: Issuer,
     /// Counters and histograms for the metrics.
     pub(crate) counted: EventMetrics,
-    /// This node's store of session data.
+    /// This node's store for the transcripts and files of coding-agent sessions.
     pub(crate) sessions: crate::sessions::Sessions,
     pub(crate) tasks: Tasks,
-    /// Whether this node's state differs from the majority's, in which case it serves nobody.
+    /// Tracks whether this node's replicated state differs from that of the majority. If so, the node refuses all agents.
     pub(crate) quarantine: Quarantine,
 }
 
@@ -57,12 +61,13 @@ impl Handshaker {
     /// Performs the handshake and, if it succeeds, serves the agent until the connection ends.
     pub(crate) async fn serve_connection(&self, quic: quinn::Connection) {
         let address = quic.remote_address();
-        let Some(peer) = peer_of(&quic) else {
+        let Some(peer) = identify_peer(&quic) else {
             quic.close(close::REFUSED.into(), b"no identity");
             return;
         };
+        // Registering fails if this node has too many open connections.
         let Some(registration) = self.connections.register(Some(&peer)) else {
-            quic.close(close::REMOVED.into(), b"not admitted");
+            quic.close(close::REFUSED.into(), b"the node has too many connections");
             return;
         };
         let Ok(Ok((send, recv))) = tokio::time::timeout(HELLO_TIMEOUT, quic.accept_bi()).await else {
@@ -71,24 +76,24 @@ impl Handshaker {
             return;
         };
         let (mut send, mut reader) = (send, FrameReader::new(recv));
-        // Boxed so that its memory is freed afterwards. An unboxed future would enlarge this task for as long
+        // The future is boxed so that its memory is freed after the handshake. Unboxed, it would enlarge this task for as long
         // as the agent stays connected.
         match Box::pin(self.accept_hello(&peer, &quic, &mut reader)).await {
-            Ok(greeted) => {
-                let upstream = Upstream {
+            Ok(accepted) => {
+                let handlers = MessageHandlers {
                     ingest: self.ingest.clone(),
                     renewals: self.renewals.clone(),
                     issuer: self.issuer.clone(),
-                    counted: self.counted.clone(),
+                    metrics: self.counted.clone(),
                 };
-                // Session calls get their own task, so that lease renewals do not wait behind a checkpoint
-                // upload.
+                // The agent's requests to the session store get their own task, so that lease renewals do not wait behind a
+                // large upload.
                 self.tasks.spawn_infallible(
                     TaskKind::Sessions,
-                    self.sessions.clone().serve(greeted.host, quic.clone()),
+                    self.sessions.clone().serve(accepted.host, quic.clone()),
                 );
-                let link = AgentLink { quic, send, reader, greeted, registration, hub: self.hub.clone() };
-                link.run(&self.dispatch, upstream, self.tasks.token()).await;
+                let link = AgentLink { quic, send, reader, accepted, registration, hub: self.hub.clone() };
+                link.run(&self.dispatch, handlers, self.tasks.cancellation_token()).await;
             }
             Err(refusal) => {
                 tracing::info!(%address, peer = %peer.actor, %refusal, "agent refused");
@@ -107,55 +112,59 @@ impl Handshaker {
             return Err(Refusal::with_code("identity", format!("{} is not a host", peer.actor)));
         };
         let hello = read_hello(reader).await?;
-        self.check(host, &hello)?;
-        // The runner starts that the agent has already carried out, and that need not be ordered again.
-        let known = known_starts(&hello);
-        // The agent numbers its connections.
-        let connection = hello.connection;
-        tracing::debug!(%host, connection, address = %quic.remote_address(), "hello");
+        self.validate_hello(host, &hello)?;
+        // The agent lists the runners that it has already started, so that it is not told to start them again.
+        let already_started = already_started_runners(&hello);
+        // The agent numbers its connections in increasing order.
+        let connection_number = hello.connection;
+        tracing::debug!(%host, connection = connection_number, address = %quic.remote_address(), "hello");
         let (host_epoch, acknowledged) = self.commit_hello(host, hello).await?;
         Ok(AcceptedAgent {
             host,
             peer: peer.clone(),
-            connection,
+            connection: connection_number,
             host_epoch,
-            known_starts: known,
+            known_starts: already_started,
             acknowledged,
         })
     }
 
-    /// Makes the checks that need no Raft proposal.
-    fn check(&self, host: HostId, hello: &v1::Hello) -> Result<(), Refusal> {
+    /// Performs the checks that this node can do locally, before the hello goes into the Raft log.
+    fn validate_hello(&self, host: HostId, hello: &v1::Hello) -> Result<(), Refusal> {
         if hello.host_id != host.as_str() {
             return Err(Refusal::with_code("identity", "the hello and the certificate name different hosts"));
         }
         if hello.protocol_min > AGENT_PROTOCOL_MAX || hello.protocol_max < AGENT_PROTOCOL_MIN {
-            return Err(Refusal::with_code("protocol", protocol_message(hello)));
+            return Err(Refusal::with_code("protocol", describe_protocol_mismatch(hello)));
         }
         if hello.boot_id.is_empty()
             || hello.boot_id.len() > TEXT_BYTES_MAX
             || hello.version.len() > TEXT_BYTES_MAX
         {
-            return Err(Refusal::with_code("protocol", "boot id or version is missing or too long"));
+            return Err(Refusal::with_code(
+                "protocol",
+                "the boot id is empty or too long, or the version is too long",
+            ));
         }
-        self.quarantine.check().map_err(|why| Refusal::with_code("unavailable", why))?;
+        self.quarantine.check_can_serve().map_err(|why| Refusal::with_code("unavailable", why))?;
         if self.hub.len() >= LINKS_MAX {
             return Err(Refusal::with_code("busy", format!("this node serves {LINKS_MAX} agents already")));
         }
+        // The agent must belong to this cluster, and not to an earlier or later restored copy of it.
         self.raft.read(|state| check_cluster(state, hello))
     }
 
-    /// Commits the hello, which describes the host and lists all its runners. Returns the host epoch (rule P3
-    /// in docs/protocol.md) and the runner reports that are now committed.
+    /// Commits the hello, which describes the host and reports the state of all its runners. Returns the host epoch (rule P3 in
+    /// docs/protocol.md) and the ids of the runner reports that are now committed.
     async fn commit_hello(
         &self,
         host: HostId,
         hello: v1::Hello,
     ) -> Result<(Epoch, Vec<ObservedKey>), Refusal> {
-        // The newest position in the Raft log from which the agent has received orders.
-        let seen = hello.seen.map(id::epoch_of);
+        // The newest Raft log position that the agent has seen in a message from the cluster.
+        let seen = hello.seen.map(id::epoch_from_proto);
         let entry = hello_entry(host, self.node, hello, id::now());
-        let applied = self.raft.propose(entry).await.map_err(|error| not_committed(&error))?;
+        let applied = self.raft.propose(entry).await.map_err(|error| refusal_for_propose_error(&error))?;
         // Everything committed before the hello has a lower index than the hello. If the agent has seen a
         // higher index, this cluster has lost committed entries.
         if let Some(seen) = seen.filter(|seen| seen.index > applied.index) {
@@ -163,21 +172,23 @@ impl Handshaker {
                 let name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
                 (state.incarnation(), name)
             });
-            // A restore from a backup raises the incarnation and is expected to lose entries, so it gives no alarm.
+            // The incarnation is a number that each restore from a backup raises. A restore is expected to lose entries. If
+            // the incarnation is unchanged, there was no restore: the nodes were started from old copies of their data
+            // directories. That raises an alarm, whose advice to the operator depends on the number of Raft voters.
             if seen.incarnation == incarnation {
                 let voters = self.raft.membership().voters().count();
-                self.quarantine.alarm_if_behind_host(&name, seen.index, applied.index, voters);
+                self.quarantine.raise_old_data_alarm(&name, seen.index, applied.index, voters);
             }
         }
-        self.raft.read(|state| outcome(state, host, applied.reply))
+        self.raft.read(|state| interpret_hello_reply(state, host, applied.reply))
     }
 }
 
 /// Reads the peer's identity from its certificate, which the TLS handshake has already checked against the
 /// registered keys.
-fn peer_of(quic: &quinn::Connection) -> Option<Peer> {
+fn identify_peer(quic: &quinn::Connection) -> Option<Peer> {
     let chain = quic.peer_identity()?.downcast::<Vec<rustls_pki_types::CertificateDer<'static>>>().ok()?;
-    Peer::of_chain(&chain)
+    Peer::from_certificates(&chain)
 }
 
 async fn read_hello(reader: &mut FrameReader<quinn::RecvStream>) -> Result<v1::Hello, Refusal> {
@@ -192,14 +203,14 @@ async fn read_hello(reader: &mut FrameReader<quinn::RecvStream>) -> Result<v1::H
     }
 }
 
-fn protocol_message(hello: &v1::Hello) -> String {
+fn describe_protocol_mismatch(hello: &v1::Hello) -> String {
     format!(
         "this node speaks agent protocol {AGENT_PROTOCOL_MIN} to {AGENT_PROTOCOL_MAX}, the agent {} to {}: upgrade the older one",
         hello.protocol_min, hello.protocol_max
     )
 }
 
-fn not_committed(error: &ProposeError) -> Refusal {
+fn refusal_for_propose_error(error: &ProposeError) -> Refusal {
     match error {
         ProposeError::TooLarge { .. } => {
             Refusal::with_code("protocol", "the hello is too large for one Raft log entry")
@@ -214,7 +225,8 @@ fn not_committed(error: &ProposeError) -> Refusal {
 /// Sends the refusal to the agent and closes the connection.
 async fn send_refusal(send: &mut quinn::SendStream, quic: &quinn::Connection, refusal: Refusal) {
     let code = if matches!(refusal, Refusal::Removed) { close::REMOVED } else { close::REFUSED };
-    // A silent refusal has no message. It only closes the connection.
+    // `into_message` returns `Err` for `Refusal::Silent`. In that case the connection is closed without sending a message
+    // first.
     let message = match refusal.into_message() {
         Ok(message) => message,
         Err(reason) => {
@@ -239,14 +251,17 @@ mod tests {
     /// The size limit of the task that serves one agent. A node runs thousands of these tasks.
     const TASK_BYTES_MAX: usize = 3072;
 
-    /// The size of the future that the call would return.
+    /// Returns the size of the future that the given async function returns, without calling the function.
     fn size_of_future<'a, F: Future>(_: impl FnOnce(&'a Handshaker, quinn::Connection) -> F) -> usize {
         size_of::<F>()
     }
 
     #[test]
-    fn a_connected_agent_has_a_small_task() {
+    fn the_task_that_serves_an_agent_is_small() {
         let bytes = size_of_future(Handshaker::serve_connection);
-        assert!(bytes <= TASK_BYTES_MAX, "{bytes} bytes: box what is rare");
+        assert!(
+            bytes <= TASK_BYTES_MAX,
+            "the future has {bytes} bytes; box the futures that are rarely needed"
+        );
     }
 }

@@ -1,10 +1,11 @@
-//! The decisions about a `Hello`, the first message of a connecting agent: whether this cluster can accept
-//! it, which Raft entry to propose for it, and how to answer. There is no I/O here, so the simulation tests run
-//! the same code.
+//! Decides how a node handles a `Hello`, the first message that a host agent (the daemon on each host) sends when it connects:
+//! whether to accept the hello, which Raft entry to propose for it, and how to answer. There is no I/O here, so the simulation
+//! tests run the same code.
 //!
-//! The leader *fences* a silent host by declaring its runners dead; the fence is said to *cover* them. An accepted
-//! host gets a *host epoch*, which lasts until the host is fenced. The cluster's *incarnation* is a counter that
-//! each restore or forced recovery raises.
+//! A *runner* is a command that the cluster runs on a host. The leader *fences* a silent host by declaring its runners dead; the
+//! fence is said to *cover* those runners. An accepted host gets a *host epoch*, an id that is valid until the host is fenced.
+//! The cluster's *incarnation* is a counter that increases whenever the cluster is restored from a backup or is forcibly
+//! recovered after losing its quorum.
 
 use std::collections::BTreeSet;
 
@@ -21,28 +22,28 @@ use crate::leader::judge::fenced_refusal;
 pub enum Refusal {
     /// Sent to the agent as `Refused{code, message}`.
     #[error("{code}: {message}")]
-    Coded { code: &'static str, message: String },
-    /// Runners that a fence declared dead still run on the host. The agent must kill the listed ones first
-    /// (rule P3 in docs/protocol.md).
+    WithCode { code: &'static str, message: String },
+    /// Runners that a fence declared dead are still running on the host, and the agent must kill them before it is accepted (rule
+    /// P3 in docs/protocol.md). Holds the error message and the list of covered runners.
     #[error("fenced: {0}")]
     Fenced(String, Vec<v1::RunnerEpoch>),
     /// The host was removed from the cluster. Sent to the agent as `Removed` (rule P18).
     #[error("host removed")]
     Removed,
-    /// The connection is closed without a message; the text is for the log.
+    /// The connection is closed without a message to the agent. The text goes only to the node's log.
     #[error("{0}")]
     Silent(String),
 }
 
 impl Refusal {
     pub(crate) fn with_code(code: &'static str, message: impl Into<String>) -> Self {
-        Self::Coded { code, message: message.into() }
+        Self::WithCode { code, message: message.into() }
     }
 
     /// Converts the refusal to the message for the agent.
     ///
     /// # Errors
-    /// The reason to log, if the agent gets no message.
+    /// For [`Self::Silent`], which has no message for the agent, returns the text to log.
     pub fn into_message(self) -> Result<node_message::Message, String> {
         Ok(match self {
             Self::Silent(reason) => return Err(reason),
@@ -53,7 +54,7 @@ impl Refusal {
             Self::Fenced(message, covered) => {
                 node_message::Message::Refused(v1::Refused { code: "fenced".to_owned(), message, covered })
             }
-            Self::Coded { code, message } => node_message::Message::Refused(v1::Refused {
+            Self::WithCode { code, message } => node_message::Message::Refused(v1::Refused {
                 code: code.to_owned(),
                 message,
                 covered: Vec::new(),
@@ -71,16 +72,18 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     if state.cluster().is_none_or(|cluster| cluster.id.as_str() != hello.cluster_id) {
         return Err(Refusal::with_code("foreign_cluster", "the agent belongs to another cluster"));
     }
-    // An agent that has seen a newer incarnation must not obey an older one (rule P1).
+    // `seen` is the newest Raft log position that the agent knows. An agent that has seen a newer incarnation must not obey an
+    // older one (rule P1). In the codes below, "older" and "later" describe this node's incarnation.
     if hello.seen.is_some_and(|seen| seen.incarnation > incarnation) {
         return Err(Refusal::with_code(
             "older_incarnation",
             format!("this cluster is at incarnation {incarnation}, the agent has seen a newer one"),
         ));
     }
-    // After a restore, a host stays with the nodes of the older incarnation while they still serve it.
-    // Accepting its hello would make this cluster take the host's list of runners as final (rule P30).
-    // `follows` is the incarnation that the host stays with, or 0 if it accepts a later one.
+    // After a restore, nodes of the previous incarnation might still be running. Until the host rules that out, it keeps obeying
+    // them and sets `follows` to their incarnation; otherwise `follows` is 0. Such a host is refused, because the old nodes can
+    // still start runners on it. If this node accepted the host, it would wrongly treat the hello's list of runners as complete
+    // (rule P30).
     if hello.follows != 0 && hello.follows < incarnation {
         return Err(Refusal::with_code(
             "later_incarnation",
@@ -90,41 +93,47 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The starts that the agent has already carried out, according to its hello. An epoch identifies one start of a runner.
+/// Returns the runners that the agent has already started, according to its hello. A runner can be started several times, so each
+/// is paired with its *epoch*, which identifies one start.
 #[must_use]
-pub fn known_starts(hello: &v1::Hello) -> BTreeSet<(RunnerId, Epoch)> {
-    let key =
-        |observed: &v1::Observation| Some((observed.runner.parse().ok()?, id::epoch_of(observed.epoch?)));
-    // Revision 0 means that the runner has no process yet: the agent was killed before it could carry out the
-    // start request.
-    hello.runners.iter().filter(|observed| observed.rev > 0).filter_map(key).collect()
+pub fn already_started_runners(hello: &v1::Hello) -> BTreeSet<(RunnerId, Epoch)> {
+    let runner_and_epoch =
+        |report: &v1::Observation| Some((report.runner.parse().ok()?, id::epoch_from_proto(report.epoch?)));
+    // A report with revision (`rev`) 0 means that the runner has no process yet, because the agent was killed before it could
+    // start one.
+    hello.runners.iter().filter(|report| report.rev > 0).filter_map(runner_and_epoch).collect()
 }
 
-/// Builds the Raft entry for a hello, which describes the host and lists all its runners. `gateway` is the
-/// node that received the hello, and `at` is its wall-clock time.
+/// Builds the Raft entry that records a hello's description of the host and its list of runners. `gateway` is the node that
+/// received the hello, and `now` is that node's wall-clock time.
 #[must_use]
-pub fn hello_entry(host: HostId, gateway: NodeId, hello: v1::Hello, at: Millis) -> Entry {
-    let command = Command::HostConnect(agent::host_connect(host, gateway, hello));
-    Entry { actor: Actor::Host(host), request_id: None, at, term: None, command }
+pub fn hello_entry(host: HostId, gateway: NodeId, hello: v1::Hello, now: Millis) -> Entry {
+    let command = Command::HostConnect(agent::host_connect_from_hello(host, gateway, hello));
+    Entry { actor: Actor::Host(host), request_id: None, at: now, term: None, command }
 }
 
-/// Interprets the reply to the hello's entry, given the state after that entry. Returns the host epoch and
-/// the keys of the runner reports that are now committed.
+/// Interprets the state machine's reply to the entry from [`hello_entry`]. `state` is the replicated state after that entry was
+/// applied. Returns the host epoch, and the keys that identify which of the hello's runner reports are now committed.
 ///
 /// # Errors
-/// The refusal to send instead of a `Welcome`.
-pub fn outcome(state: &State, host: HostId, reply: Reply) -> Result<(Epoch, Vec<ObservedKey>), Refusal> {
+/// Returns the refusal to send to the agent if the host was not accepted.
+pub fn interpret_hello_reply(
+    state: &State,
+    host: HostId,
+    reply: Reply,
+) -> Result<(Epoch, Vec<ObservedKey>), Refusal> {
     match reply {
         Reply::Connected { host_epoch, acknowledged } => Ok((host_epoch, acknowledged)),
+        // `CoveredAlive` means that the hello lists a running runner that a fence has declared dead.
         Reply::Rejected(rejected) if rejected.code == Code::CoveredAlive => {
             Err(Refusal::Fenced(rejected.message, fenced_refusal(state, host).covered))
         }
-        Reply::Rejected(rejected) => Err(refused(rejected)),
+        Reply::Rejected(rejected) => Err(to_refusal(rejected)),
         other => Err(Refusal::Silent(format!("unexpected reply {other:?}"))),
     }
 }
 
-fn refused(rejected: Rejected) -> Refusal {
+fn to_refusal(rejected: Rejected) -> Refusal {
     match rejected.code {
         Code::HostRemoved | Code::IdentityRemoved => Refusal::Removed,
         code => Refusal::with_code(code.as_str(), rejected.message),

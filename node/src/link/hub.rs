@@ -1,8 +1,9 @@
-//! The table of agents that are connected to this node. A *link* is one agent's established connection; other
-//! tasks use its `LinkHandle` to send to the agent or to close the connection.
+//! The table of the host agents that are connected to this node. A host agent ("agent" below) is the daemon on a host, a machine
+//! that runs commands for the cluster. A *link* is one agent's established connection; other tasks use its `LinkHandle` to send
+//! messages to the agent or to close the connection.
 //!
-//! A host has at most one link. Agents number their connections, and a higher number replaces a lower one
-//! (rule P14 in docs/protocol.md).
+//! A host has at most one link. Each agent numbers its connections in increasing order, and a connection with a higher number
+//! replaces one with a lower number (rule P14 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,20 +22,20 @@ pub(crate) enum CloseReason {
     Removed,
     /// A newer connection of the same host arrived.
     Replaced,
-    /// The node stops.
+    /// This node is stopping.
     Stopping,
-    /// The agent does not read its frames, and its queue is full.
+    /// The agent does not read fast enough, and the queue of messages for it is full.
     TooSlow,
-    /// This node's state differs from the majority's, so it serves no agents until it has copied the
+    /// This node's replicated state differs from that of the majority of nodes, so it serves no agents until it has copied the
     /// majority's state (rule P24).
     Quarantined,
-    /// A report from the agent could not be committed. The agent reports all its runners again when it
-    /// reconnects.
+    /// An agent's report about the commands on its host could not be committed through Raft. Closing the link makes the agent
+    /// reconnect and report on all of them again.
     ReportFailed,
 }
 
-/// A frame that waits to be written. Boxed: a queue preallocates dozens of them, thousands of agents have one queue each, and most
-/// frames are much smaller than the largest kind.
+/// A message that waits to be written to a link. It is boxed to save memory: each of thousands of links has a queue with dozens
+/// of preallocated slots, and an unboxed slot would be as large as the largest kind of message.
 pub(crate) type Frame = Box<NodeMessage>;
 
 /// One agent's connection, as the rest of the node sees it.
@@ -47,7 +48,7 @@ pub(crate) struct LinkHandle {
 struct Inner {
     host: HostId,
     /// The number that the agent gave this connection.
-    connection: u64,
+    connection_number: u64,
     /// The number that this node gave the link.
     serial: u64,
     quic: quinn::Connection,
@@ -61,8 +62,8 @@ struct Inner {
 
 #[derive(Debug, Default)]
 struct Load {
-    newest: Option<LoadReport>,
-    /// The report has not been read since it arrived.
+    latest: Option<LoadReport>,
+    /// Whether [`Hub::take_new_load_reports`] has yet to return this report.
     is_unread: bool,
 }
 
@@ -72,8 +73,8 @@ impl LinkHandle {
     }
 
     /// The number the agent gave its connection (rule P14).
-    pub(crate) fn connection(&self) -> u64 {
-        self.inner.connection
+    pub(crate) fn connection_number(&self) -> u64 {
+        self.inner.connection_number
     }
 
     /// A number that is unique among the links of this process.
@@ -85,8 +86,8 @@ impl LinkHandle {
         &self.inner.quic
     }
 
-    /// Queues a frame for the agent. If the queue is full, closes the link, because the agent must not miss a
-    /// frame.
+    /// Queues a message for the agent. If the queue is full, the link is closed, because on an open link the agent must not
+    /// miss any message.
     pub(crate) fn send(&self, message: node_message::Message) {
         let message = Box::new(NodeMessage { message: Some(message) });
         if let Err(mpsc::error::TrySendError::Full(_)) = self.inner.outgoing.try_send(message) {
@@ -95,18 +96,18 @@ impl LinkHandle {
         }
     }
 
-    /// Keeps the newest load report.
-    pub(crate) fn report_load(&self, load: LoadReport) {
-        *self.load() = Load { newest: Some(load), is_unread: true };
+    /// Stores the host's latest load report.
+    pub(crate) fn store_load_report(&self, load: LoadReport) {
+        *self.lock_load() = Load { latest: Some(load), is_unread: true };
     }
 
-    fn load(&self) -> MutexGuard<'_, Load> {
+    fn lock_load(&self) -> MutexGuard<'_, Load> {
         self.inner.load.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks the link's task to close the connection. Only the first reason is kept.
-    pub(crate) fn close(&self, why: CloseReason) {
-        self.inner.close_reason.get_or_init(|| why);
+    pub(crate) fn close(&self, reason: CloseReason) {
+        self.inner.close_reason.get_or_init(|| reason);
         self.inner.close_signal.cancel();
     }
 
@@ -127,17 +128,17 @@ pub(crate) struct Hub {
 
 impl Hub {
     /// Creates the handle of a new link, and the queue of frames that the link's task must write.
-    pub(crate) fn link(
+    pub(crate) fn create_link(
         &self,
         host: HostId,
-        connection: u64,
+        connection_number: u64,
         quic: quinn::Connection,
     ) -> (LinkHandle, mpsc::Receiver<Frame>) {
         let (outgoing, queue) = mpsc::channel(super::SEND_QUEUE_CAPACITY);
         let serial = self.next_serial.fetch_add(1, Ordering::Relaxed);
         let inner = Inner {
             host,
-            connection,
+            connection_number,
             serial,
             quic,
             outgoing,
@@ -153,7 +154,7 @@ impl Hub {
     pub(crate) fn register(&self, link: &LinkHandle) -> bool {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(existing) = links.get(&link.host()) {
-            if existing.connection() > link.connection() {
+            if existing.connection_number() > link.connection_number() {
                 return false;
             }
             existing.close(CloseReason::Replaced);
@@ -177,8 +178,8 @@ impl Hub {
 
     /// As [`Self::get`], but returns `None` if the cluster has recorded a newer connection of the host. The
     /// agent has then moved to another node, although its old connection may look open until the idle timeout.
-    pub(crate) fn connected(&self, host: &HostRecord) -> Option<LinkHandle> {
-        self.get(host.id).filter(|link| link.connection() >= host.connection)
+    pub(crate) fn get_current(&self, host: &HostRecord) -> Option<LinkHandle> {
+        self.get(host.id).filter(|link| link.connection_number() >= host.connection)
     }
 
     /// All links of this node.
@@ -187,19 +188,20 @@ impl Hub {
     }
 
     /// Hosts connected to this node whose disk is full.
-    pub(crate) fn full_disks(&self) -> Vec<HostId> {
+    pub(crate) fn hosts_with_full_disk(&self) -> Vec<HostId> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_full = |link: &&LinkHandle| link.load().newest.as_ref().is_some_and(|load| load.disk_full);
+        let is_full =
+            |link: &&LinkHandle| link.lock_load().latest.as_ref().is_some_and(|load| load.disk_full);
         links.values().filter(is_full).map(LinkHandle::host).collect()
     }
 
     /// The latest load report of each host that has sent one since the previous call.
-    pub(crate) fn new_loads(&self) -> Vec<(HostId, LoadReport)> {
+    pub(crate) fn take_new_load_reports(&self) -> Vec<(HostId, LoadReport)> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let take_unread = |link: &LinkHandle| {
-            let mut load = link.load();
+            let mut load = link.lock_load();
             let is_unread = std::mem::take(&mut load.is_unread);
-            load.newest.filter(|_| is_unread).map(|load| (link.host(), load))
+            load.latest.filter(|_| is_unread).map(|load| (link.host(), load))
         };
         links.values().filter_map(take_unread).collect()
     }
@@ -209,8 +211,8 @@ impl Hub {
         self.links.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// The number of links since the node started, including reconnects.
-    pub(crate) fn connections_seen(&self) -> u64 {
+    /// The number of links created since this node started. Each reconnection counts as a new link.
+    pub(crate) fn total_links_created(&self) -> u64 {
         self.next_serial.load(Ordering::Relaxed)
     }
 }

@@ -1,9 +1,11 @@
-//! Commits the reports in which agents describe their runners, and acknowledges them to the agents. A report
-//! is proposed to Raft at once. Reports that arrive while a proposal is in flight are batched into the next
-//! one.
+//! Commits the reports of host agents, and acknowledges them. A *host agent* ("agent" below) is the daemon on a host, and a
+//! *runner* is a command that it runs for the cluster. A report is a list of *observations*, each of which gives the state of one
+//! runner. A report is proposed to Raft at once, unless a proposal is in flight. Reports that arrive during that time are batched
+//! into the next proposal.
 //!
-//! A *link* is one agent's connection to this node. Each report names its *host epoch*, the period for which
-//! the cluster has admitted the host, so that the state machine can refuse outdated reports.
+//! A *link* is one agent's connection to this node. Each report names its *host epoch*, the id of the host's current period in
+//! the cluster. That period ends when the host is declared dead, for example. The state machine refuses reports from an earlier
+//! period.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -18,27 +20,26 @@ use tokio_util::sync::CancellationToken;
 
 use crate::convert::{agent, id};
 use crate::link::hub::{CloseReason, LinkHandle};
-use crate::propose::{is_transient, until_committed};
+use crate::propose::{is_transient, propose_until_committed};
 
-/// The most reports that wait for a proposal. When the queue is full, the node stops reading from the agents
-/// that send more.
+/// The maximum number of reports that wait to be proposed. When the queue is full, the node stops reading from any agent that
+/// sends another report.
 const QUEUE_CAPACITY: usize = 4096;
 
-/// The most reports in one proposal.
+/// The maximum number of reports in one proposal.
 const BATCH_MAX: usize = 512;
 
-/// The most bytes of encoded observations in one proposal. This leaves room for the surrounding fields within
-/// the size limit of a Raft entry (rule P23 in docs/protocol.md).
+/// The maximum size of the encoded observations in one proposal. This leaves room for the surrounding fields within the size
+/// limit of a Raft entry (rule P23 in docs/protocol.md).
 const BATCH_BYTES_MAX: usize = 384 * 1024;
 
-/// A wait for a quorum is logged once it exceeds this time, which is longer than any election.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// A warning is logged if a proposal has waited this long for a quorum. A normal election takes less time.
+const QUORUM_WARNING_DELAY: Duration = Duration::from_secs(10);
 
-/// What one link reported in one frame, or a part of it.
+/// A report, or one part of a report that was too large for a single proposal.
 struct QueuedReport {
     link: LinkHandle,
     host_epoch: Epoch,
-    /// Each observation describes one runner.
     observations: Vec<v1::Observation>,
     /// The encoded size of the observations.
     bytes: usize,
@@ -47,17 +48,17 @@ struct QueuedReport {
 /// Passes reports from the links to the [`Ingest`] task.
 #[derive(Debug, Clone)]
 pub(crate) struct IngestHandle {
-    items: mpsc::Sender<QueuedReport>,
+    queue: mpsc::Sender<QueuedReport>,
 }
 
 impl IngestHandle {
-    /// Queues a report of `link`; waits while the queue is full, which slows that agent's stream down.
-    pub(crate) async fn submit(&self, link: &LinkHandle, host_epoch: Epoch, observed: v1::Observed) {
-        for observations in split_report(observed.runners) {
+    /// Queues a report that arrived on `link`. Waits while the queue is full, which slows that link's agent down.
+    pub(crate) async fn submit(&self, link: &LinkHandle, host_epoch: Epoch, message: v1::Observed) {
+        for observations in split_report(message.runners) {
             let bytes = observations.iter().map(Message::encoded_len).sum();
-            let item = QueuedReport { link: link.clone(), host_epoch, observations, bytes };
-            // An error means that the node stops.
-            self.items.send(item).await.ok();
+            let report = QueuedReport { link: link.clone(), host_epoch, observations, bytes };
+            // An error means that the node is shutting down.
+            self.queue.send(report).await.ok();
         }
     }
 }
@@ -86,15 +87,15 @@ fn split_report(observations: Vec<v1::Observation>) -> Vec<Vec<v1::Observation>>
 /// The task that batches and proposes reports.
 pub(crate) struct Ingest {
     raft: Handle,
-    items: mpsc::Receiver<QueuedReport>,
+    queue: mpsc::Receiver<QueuedReport>,
     /// A report that was taken from the queue but did not fit into the previous proposal.
     carried_over: Option<QueuedReport>,
 }
 
 impl Ingest {
     pub(crate) fn new(raft: Handle) -> (Self, IngestHandle) {
-        let (sender, items) = mpsc::channel(QUEUE_CAPACITY);
-        (Self { raft, items, carried_over: None }, IngestHandle { items: sender })
+        let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
+        (Self { raft, queue, carried_over: None }, IngestHandle { queue: sender })
     }
 
     /// Runs until cancelled.
@@ -114,12 +115,12 @@ impl Ingest {
         }
     }
 
-    /// Waits for a report, and returns it together with those queued behind it. Cancel-safe: it takes nothing
-    /// from the queue before its only wait ends.
+    /// Waits for a report, and returns it together with the reports queued behind it. The result is empty if the queue is closed.
+    /// This is cancel-safe, because nothing is taken from the queue until the only `await` has completed.
     async fn next_batch(&mut self) -> Vec<QueuedReport> {
         let first = match self.carried_over.take() {
             Some(carried_over) => carried_over,
-            None => match self.items.recv().await {
+            None => match self.queue.recv().await {
                 Some(first) => first,
                 None => return Vec::new(),
             },
@@ -127,13 +128,13 @@ impl Ingest {
         let mut bytes = first.bytes;
         let mut batch = vec![first];
         while batch.len() < BATCH_MAX {
-            let Ok(item) = self.items.try_recv() else { break };
-            if bytes + item.bytes > BATCH_BYTES_MAX {
-                self.carried_over = Some(item);
+            let Ok(report) = self.queue.try_recv() else { break };
+            if bytes + report.bytes > BATCH_BYTES_MAX {
+                self.carried_over = Some(report);
                 break;
             }
-            bytes += item.bytes;
-            batch.push(item);
+            bytes += report.bytes;
+            batch.push(report);
         }
         batch
     }
@@ -157,12 +158,12 @@ impl Ingest {
         }
     }
 
-    /// Retries for as long as the cluster has no quorum (rule P17). Giving up would close the agents'
-    /// connections, and with them terminals that work without a quorum.
+    /// Retries for as long as the cluster has no quorum (rule P17). Giving up would close the links. The links also carry the
+    /// input and output of the runners' terminals, which users can keep using without a quorum.
     async fn propose_with_retries(&self, proposal: Entry) -> Result<Applied, ProposeError> {
         let mut has_warned = false;
         loop {
-            match until_committed(&self.raft, proposal.clone(), ELECTION_TIMEOUT).await {
+            match propose_until_committed(&self.raft, proposal.clone(), QUORUM_WARNING_DELAY).await {
                 Err(error) if is_transient(&error) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "reports of agents wait until the cluster has a quorum again");
@@ -174,23 +175,24 @@ impl Ingest {
     }
 }
 
-fn into_entry(item: QueuedReport) -> (LinkHandle, Entry) {
-    let QueuedReport { link, host_epoch, observations, .. } = item;
-    let entry = report_entry(link.host(), host_epoch, link.connection(), observations, id::now());
+fn into_entry(report: QueuedReport) -> (LinkHandle, Entry) {
+    let QueuedReport { link, host_epoch, observations, .. } = report;
+    let entry =
+        build_report_entry(link.host(), host_epoch, link.connection_number(), observations, id::now());
     (link, entry)
 }
 
-/// Builds the Raft entry for a report. `connection` is the number of the agent's connection, and `at` is the
-/// wall-clock time of the node that received the report.
+/// Builds the Raft entry for a report. `connection` is the sequence number of the link on which the report arrived, and `at` is
+/// the wall-clock time of the node that received the report.
 #[must_use]
-pub fn report_entry(
+pub fn build_report_entry(
     host: HostId,
     host_epoch: Epoch,
     connection: u64,
     observations: Vec<v1::Observation>,
     at: Millis,
 ) -> Entry {
-    let observations = agent::observations(host, observations);
+    let observations = agent::observations_from_proto(host, observations);
     let command = Command::Report(Report { host, host_epoch, connection, observations });
     Entry { actor: Actor::Host(host), request_id: None, at, term: None, command }
 }
@@ -199,13 +201,13 @@ pub fn report_entry(
 /// has ended, the host was removed, or the host has a newer connection. The agent must then reconnect and report
 /// all its runners again.
 #[must_use]
-pub fn acknowledgement(reply: &Reply) -> Option<node_message::Message> {
+pub fn build_acknowledgement(reply: &Reply) -> Option<node_message::Message> {
     let Reply::Observed { acknowledged } = reply else { return None };
-    Some(node_message::Message::ObservedAck(agent::observed_ack(acknowledged.iter().copied())))
+    Some(node_message::Message::ObservedAck(agent::build_observed_ack(acknowledged.iter().copied())))
 }
 
 fn acknowledge(link: &LinkHandle, reply: &Reply) {
-    match acknowledgement(reply) {
+    match build_acknowledgement(reply) {
         Some(message) => link.send(message),
         None => {
             tracing::info!(host = %link.host(), ?reply, "report refused, the agent has to connect again");
@@ -230,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_frame_is_cut_into_parts_that_fit_and_nothing_is_lost() {
+    fn a_large_report_is_split_into_parts_that_fit_and_nothing_is_lost() {
         assert!(split_report(Vec::new()).is_empty());
         let parts = split_report((0..300).map(|_| observation(4000)).collect());
         assert!(parts.len() > 2);

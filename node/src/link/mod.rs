@@ -1,15 +1,20 @@
-//! The node's side of the QUIC connections to agents. A *link* is one agent's established connection, and the
-//! `hub` is the table of links. Over a link the node sends the runners that the host should run (`Desired`),
-//! receives reports about them and lease renewals, and opens streams for people who view a runner's terminal
-//! or logs.
+//! The node's side of the QUIC connections to host agents. A host agent is the daemon on each host that runs commands (*runners*)
+//! for the cluster. A *link* is one agent's established connection, and the `hub` is the table of links.
 //!
-//! In the diagram, lower-case names are modules and capitalised names are messages. `ingest` proposes the
-//! agent's reports to Raft and then acknowledges them, and a `Grant` answers a lease renewal.
+//! Over a link, the node tells the agent which runners to run (`Desired`), and receives reports about those runners. It also
+//! receives *lease renewals*, the periodic messages by which a host shows that it is alive. Finally, it opens streams to the
+//! agent for people who view a runner's terminal or logs.
+//!
+//! In the diagram, lower-case names are modules and capitalised names are messages. `control` reads the agent's messages.
+//! `ingest` proposes the agent's reports to Raft and then acknowledges them with `ObservedAck`. A `Grant` answers a lease
+//! renewal. `Welcome` is the node's answer to the agent's first message.
 //!
 //! ```text
-//!  agent == QUIC ==> endpoint -> handshake -> link --+--> ingest ---> propose Report ---> ObservedAck
-//!                                    |                  +--> leader::liveness (renewals) --> Grant
-//!                                   hub <--- dispatch (Welcome, Desired)   <--- relay (attach, logs, screen, input)
+//!  from the agent:  endpoint -> handshake -> control -+-> ingest (Report) -----------> ObservedAck
+//!                                                     +-> leader::liveness (renewals) -> Grant
+//!
+//!  to the agent:    hosts::dispatch (Welcome, Desired) ---> the agent's link in the hub
+//!                   relay (terminal and log streams) -----> the agent's link in the hub
 //! ```
 
 pub(crate) mod bundle;
@@ -26,33 +31,36 @@ mod reset;
 
 use std::time::Duration;
 
-/// The most frames that may be queued for one agent. A full queue means that the agent has not read for
-/// seconds. Its link is then closed, and it is sent all its runners again when it reconnects.
+/// The maximum number of messages in the send queue for one agent. A full queue means that the agent has not read for seconds,
+/// and the node then closes the link. When the agent reconnects, the node sends it the full list of its runners again.
 pub(crate) const SEND_QUEUE_CAPACITY: usize = 1024;
 
-/// How long a new connection may take to send its first message, the `Hello`.
+/// The time limit for a newly connected agent to send its first message, the `Hello`.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long an agent gets to read the message that says why its connection is closed. A removed host must be
-/// disconnected within two seconds (rule P18 in docs/protocol.md).
+/// How long the node waits for an agent to read the message that says why its connection is being closed. This is short because a
+/// host that is removed from the cluster must be disconnected within two seconds (rule P18 in docs/protocol.md).
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long an agent may take to accept a stream or to answer on it. A healthy agent needs one round trip.
+/// The time limit for an agent to accept a new stream or to answer on it. A healthy agent needs one round trip.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most agents that one node serves.
 pub(crate) const LINKS_MAX: usize = 20_000;
 
-/// Application close codes, for reading packet traces.
+/// The codes with which the node closes a QUIC connection. They help a person who reads a packet trace.
 pub(crate) mod close {
+    /// The link has ended for a reason that has no code of its own.
     pub(crate) const ENDED: u32 = 0;
+    /// The node has refused the connection during the handshake.
     pub(crate) const REFUSED: u32 = 1;
-    /// The host was removed from the cluster, or its key is not admitted.
+    /// The host was removed from the cluster, or the cluster does not accept its public key.
     pub(crate) const REMOVED: u32 = 2;
     /// The host has opened a newer connection.
     pub(crate) const REPLACED: u32 = 3;
-    /// The node is stopping, or is rebuilding its state.
+    /// The node is stopping, or is rebuilding its copy of the replicated state.
     pub(crate) const STOPPING: u32 = 4;
+    /// The agent's send queue is full.
     pub(crate) const TOO_SLOW: u32 = 5;
     /// The agent has violated the protocol.
     pub(crate) const PROTOCOL: u32 = 6;

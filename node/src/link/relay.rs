@@ -1,7 +1,10 @@
-//! Relays a stream between a viewer and the agent on a runner's host. A *viewer* is an API client that attaches to the runner, or
-//! reads its logs or screen. The node stores none of the data.
+//! Relays a stream between a viewer and a host agent. The node stores none of the data.
 //!
-//! A host's *gateway* is the node that its agent is connected to. If that is another node, the stream goes through that node.
+//! - A *runner* is one program that the cluster runs on a host.
+//! - The *host agent* ("agent" below) is the daemon that manages a host's runners. It has a QUIC connection, its *link*, to one
+//!   node.
+//! - That node is the host's *gateway*. If the gateway is not this node, the stream goes through the gateway over gRPC.
+//! - A *viewer* is an API client that attaches to a runner's terminal, or reads the runner's logs or screen.
 
 use stratavore_proto::frame::{self, FrameError, FrameReader};
 use stratavore_proto::v1::{
@@ -15,13 +18,14 @@ use tonic::Streaming;
 use crate::link::OPEN_TIMEOUT;
 use crate::link::hub::LinkHandle;
 
-/// The priority of an attached terminal's stream. QUIC sends its data before that of log downloads on the same connection.
+/// The QUIC priority of an attached terminal's stream. It is above the default, so terminal data is sent before log downloads
+/// on the same connection.
 const ATTACH_PRIORITY: i32 = 5;
 
 /// Why a stream to a host failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RelayError {
-    /// The host refused or failed; `code` is the code from its `StreamError` message.
+    /// The agent refused the request or failed to carry it out. `code` and `message` come from its `StreamError` reply.
     #[error("{message}")]
     Refused { code: String, message: String },
     /// The connection to the agent broke.
@@ -44,21 +48,24 @@ impl From<FrameError> for RelayError {
 /// Replies from the host.
 pub(crate) enum Replies {
     /// Replies that come directly from an agent that is connected to this node.
-    Host(FrameReader<quinn::RecvStream>),
-    /// Replies that come through the host's gateway. `_channel` keeps the stream counted against the capacity
-    /// of its gRPC connection.
-    Peer { responses: Streaming<HostStreamResponse>, _channel: std::sync::Arc<tonic::transport::Channel> },
+    Direct(FrameReader<quinn::RecvStream>),
+    /// Replies that come through the host's gateway. `_channel` is held because the number of its `Arc` clones tells how many
+    /// streams use that gRPC connection.
+    ViaGateway {
+        responses: Streaming<HostStreamResponse>,
+        _channel: std::sync::Arc<tonic::transport::Channel>,
+    },
 }
 
 impl Replies {
     /// The next reply, `None` at the end of the stream. Cancel-safe.
     ///
     /// # Errors
-    /// The host's refusal, or what broke.
+    /// Fails if the agent replies with an error or an unexpected frame, or if the connection breaks.
     pub(crate) async fn next(&mut self) -> Result<Option<host_stream_reply::Reply>, RelayError> {
         let reply = match self {
-            Self::Host(reader) => reader.next::<HostStreamReply>().await?,
-            Self::Peer { responses, .. } => match responses.message().await {
+            Self::Direct(reader) => reader.next::<HostStreamReply>().await?,
+            Self::ViaGateway { responses, .. } => match responses.message().await {
                 Ok(response) => response.and_then(|response| response.reply),
                 Err(status) => return Err(RelayError::Broken(status.message().to_owned())),
             },
@@ -73,10 +80,10 @@ impl Replies {
         }
     }
 
-    /// Reads the reply to a request that has exactly one.
+    /// Reads the reply to a request that has exactly one reply.
     ///
     /// # Errors
-    /// As [`Replies::next`], or no reply in time.
+    /// Fails in the same cases as [`Replies::next`], and if no reply arrives in time.
     pub(crate) async fn single_reply(mut self) -> Result<host_stream_reply::Reply, RelayError> {
         match tokio::time::timeout(OPEN_TIMEOUT, self.next()).await {
             Ok(Ok(Some(reply))) => Ok(reply),
@@ -90,18 +97,20 @@ impl Replies {
 /// The sending half of a stream to the host, which carries an attached viewer's input.
 pub(crate) enum Requests {
     /// Requests that go directly to an agent that is connected to this node.
-    Host(quinn::SendStream),
+    Direct(quinn::SendStream),
     /// Requests that go through the host's gateway.
-    Peer(mpsc::Sender<HostStreamRequest>),
+    ViaGateway(mpsc::Sender<HostStreamRequest>),
 }
 
 impl Requests {
+    /// Sends one message of the viewer to the host.
+    ///
     /// # Errors
-    /// The connection to the agent broke.
+    /// Fails if the connection to the agent has broken.
     pub(crate) async fn send(&mut self, request: &v1::AttachRequest) -> Result<(), RelayError> {
         match self {
-            Self::Host(send) => Ok(frame::write(send, request).await?),
-            Self::Peer(to_gateway) => {
+            Self::Direct(stream) => Ok(frame::write(stream, request).await?),
+            Self::ViaGateway(to_gateway) => {
                 let message = host_stream_request::Message::Attach(request.clone());
                 let sent = to_gateway.send(HostStreamRequest { message: Some(message) }).await;
                 sent.map_err(|_| RelayError::Broken("the gateway ended the stream".to_owned()))
@@ -111,17 +120,19 @@ impl Requests {
 
     /// Tells the host that the viewer will send no more input.
     pub(crate) fn finish(self) {
-        // An already closed stream counts as finished; towards a gateway, closing the queue signals the end.
-        if let Self::Host(mut send) = self {
-            send.finish().ok();
+        // `finish` fails only if the stream is already closed, which is fine. A stream through a gateway needs no call:
+        // dropping `self` closes the `mpsc` channel, which signals the end.
+        if let Self::Direct(mut stream) = self {
+            stream.finish().ok();
         }
     }
 }
 
-/// Opens a stream to the agent and writes its header at once: a stream is seen by the peer only after its first bytes.
+/// Opens a stream to the agent, and writes the stream's header at once, because QUIC shows a new stream to the other side only
+/// when its first bytes arrive.
 ///
 /// # Errors
-/// The agent does not accept the stream in time, or the connection broke.
+/// Fails if the agent does not accept the stream in time, or if the connection has broken.
 pub(crate) async fn open(
     link: &LinkHandle,
     request: stream_header::Request,
@@ -134,7 +145,7 @@ pub(crate) async fn open(
             send.set_priority(ATTACH_PRIORITY).ok();
         }
         frame::write(&mut send, &StreamHeader { request: Some(request) }).await?;
-        Ok((Requests::Host(send), Replies::Host(FrameReader::new(recv))))
+        Ok((Requests::Direct(send), Replies::Direct(FrameReader::new(recv))))
     };
     tokio::time::timeout(OPEN_TIMEOUT, opening).await.unwrap_or(Err(RelayError::TimedOut))
 }
@@ -154,7 +165,8 @@ pub(crate) async fn relay_both_ways<T, E>(
                 break;
             }
         }
-        // The input has ended. The host ends the stream when it has seen that, and its output is relayed until then.
+        // The input has ended. Once the host learns this, it ends the stream. Never return from here, so that the host's
+        // remaining output is still relayed.
         requests.finish();
         std::future::pending::<()>().await;
     };

@@ -1,6 +1,6 @@
-//! Configures QUIC stateless resets with a key that stays the same across restarts. A restarted node can then
-//! answer an agent's next packet with a valid reset, and the agent reconnects at once instead of waiting for
-//! its idle timeout.
+//! Configures QUIC stateless resets, which tell a peer that its connection no longer exists. The key for the resets stays the
+//! same across restarts. A restarted node can therefore answer a host agent's next packet with a valid reset, and the agent
+//! reconnects at once instead of waiting for its idle timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 /// SHA-256 works on blocks of this size.
 const BLOCK_BYTES: usize = 64;
 
-/// The length of a SHA-256 hash.
+/// A signature is one SHA-256 hash.
 const SIGNATURE_BYTES: usize = 32;
 
 /// Connection ids are random, and long enough that no two connections of a node share one.
@@ -30,8 +30,8 @@ pub(super) fn endpoint_config(secret: &[u8]) -> EndpointConfig {
     config
 }
 
-/// Generates purely random connection ids. quinn's default ids carry a per-process checksum, so a restarted
-/// node would ignore packets of old connections instead of resetting them.
+/// Generates purely random connection ids. quinn's default ids carry a per-process checksum. With those, a restarted
+/// node would ignore the packets of its old connections instead of answering with a reset.
 struct RandomIds;
 
 impl ConnectionIdGenerator for RandomIds {
@@ -52,22 +52,23 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// The key from which quinn derives reset tokens, as HMAC-SHA-256 (RFC 2104). The two hashes have already absorbed the key, combined
-/// with the inner and the outer padding of that standard.
+/// The HMAC-SHA-256 key (RFC 2104) from which quinn derives the tokens that authenticate resets.
 struct ResetKey {
+    /// A hasher that has already been fed the key XOR the inner padding.
     inner: Sha256,
+    /// A hasher that has already been fed the key XOR the outer padding.
     outer: Sha256,
 }
 
 impl ResetKey {
     fn new(secret: &[u8]) -> Self {
         let key = Sha256::new().chain_update(b"stratavore stateless reset").chain_update(secret).finalize();
-        let padded = |pad: u8| {
+        let hasher_with_padding = |pad: u8| {
             let mut block = [pad; BLOCK_BYTES];
-            block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
+            block.iter_mut().zip(key).for_each(|(byte, key_byte)| *byte ^= key_byte);
             Sha256::new().chain_update(block)
         };
-        Self { inner: padded(0x36), outer: padded(0x5c) }
+        Self { inner: hasher_with_padding(0x36), outer: hasher_with_padding(0x5c) }
     }
 
     fn mac(&self, data: &[u8]) -> [u8; SIGNATURE_BYTES] {
@@ -89,8 +90,8 @@ impl HmacKey for ResetKey {
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         // Every byte is compared, so that timing reveals nothing.
         let mac = self.mac(data);
-        let differing = mac.iter().zip(signature).fold(0, |bits, (a, b)| bits | (a ^ b));
-        if differing == 0 && signature.len() == SIGNATURE_BYTES { Ok(()) } else { Err(CryptoError) }
+        let differing_bits = mac.iter().zip(signature).fold(0, |bits, (a, b)| bits | (a ^ b));
+        if differing_bits == 0 && signature.len() == SIGNATURE_BYTES { Ok(()) } else { Err(CryptoError) }
     }
 }
 
@@ -111,14 +112,14 @@ mod tests {
 
     #[test]
     fn the_mac_matches_the_rfc_test_vector() {
-        // RFC 4231, test case 2, with the key put in place of the derived one.
+        // This is test case 2 of RFC 4231. `ResetKey::new` hashes its argument, so the RFC's key is installed by hand.
         let mut key = ResetKey::new(b"");
-        let padded = |pad: u8| {
+        let hasher_with_padding = |pad: u8| {
             let mut block = [pad; BLOCK_BYTES];
-            block.iter_mut().zip(b"Jefe").for_each(|(byte, key)| *byte ^= key);
+            block.iter_mut().zip(b"Jefe").for_each(|(byte, key_byte)| *byte ^= key_byte);
             Sha256::new().chain_update(block)
         };
-        (key.inner, key.outer) = (padded(0x36), padded(0x5c));
+        (key.inner, key.outer) = (hasher_with_padding(0x36), hasher_with_padding(0x5c));
         let expected = "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
         assert_eq!(data_encoding::HEXLOWER.encode(&key.mac(b"what do ya want for nothing?")), expected);
     }

@@ -1,6 +1,8 @@
-//! The accept loop of one TLS port. For each TCP connection it takes a slot from the limit on unauthenticated
-//! connections, performs the TLS handshake with a timeout, and passes the connection to the port's gRPC or
-//! HTTP server.
+//! The accept loop of one TLS port. For each TCP connection it performs the TLS handshake with a timeout, and passes the
+//! connection to the port's gRPC or web server.
+//!
+//! The number of *pre-auth* connections, those that have not authenticated yet, is limited. Each holds one *slot*. When no slot
+//! is free, an idle pre-auth connection is *evicted*: it is closed to make room for the new one.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,35 +19,36 @@ use tokio_rustls::server::TlsStream;
 use crate::identity::admission::{Connections, Peer};
 use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, JoinRateLimiter};
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
-use crate::listen::stream::{Accepted, ConnectionInfo, Unauthenticated};
+use crate::listen::stream::{AcceptedConnection, ConnectionInfo, JoinPortLimits};
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::web::Web;
 
-/// The most connections that wait for the gRPC server after their handshake. The server takes them at once,
-/// so few are enough.
-const ACCEPTED_QUEUE: usize = 16;
+/// How many connections can wait for the gRPC server after their handshake. The server takes them at once, so the queue can be
+/// short.
+const ACCEPTED_QUEUE_CAPACITY: usize = 16;
 
 /// The pause after an accept error, such as running out of file descriptors, so that the loop does not spin.
 pub(crate) const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(50);
 
-/// Who may connect.
+/// Who is allowed to connect.
 #[derive(Debug, Clone)]
 pub(crate) enum AdmissionPolicy {
     /// Only peers whose certificate was verified in the handshake.
     Certified,
-    /// As `Certified`, but a peer without a certificate or without HTTP/2 is passed to the web server, which
+    /// Like `Certified`, but a peer without a certificate or without HTTP/2 is passed to the web server, which
     /// offers no gRPC.
     CertifiedOrWeb(Web),
-    /// Any peer, for the port on which newcomers get their first certificate. `gate` limits the rate of
-    /// connections, and `lifetime` their duration.
-    Unauthenticated { lifetime: Duration, gate: Arc<Mutex<JoinRateLimiter>> },
+    /// Any peer, for the port on which joining nodes, hosts and users get their first certificate. `rate_limiter` limits the rate
+    /// of new connections, and `lifetime` limits how long each stays open.
+    Unauthenticated { lifetime: Duration, rate_limiter: Arc<Mutex<JoinRateLimiter>> },
 }
 
-/// One TLS port.
+/// Accepts the connections of one TLS port.
 pub(crate) struct Acceptor {
     /// The port's name in log messages.
     name: &'static str,
     listener: TcpListener,
+    /// The current TLS configuration. Each new connection uses the latest value.
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     admission_policy: AdmissionPolicy,
     /// All open connections of this node.
@@ -56,10 +59,10 @@ pub(crate) struct Acceptor {
 }
 
 /// The queue from which the gRPC server takes its connections.
-pub(crate) type Incoming = mpsc::Receiver<io::Result<Accepted>>;
+pub(crate) type Incoming = mpsc::Receiver<io::Result<AcceptedConnection>>;
 
 impl Acceptor {
-    /// A port that accepts once [`Acceptor::start`] is called.
+    /// Creates the acceptor. It accepts no connection until [`Acceptor::start`] is called.
     pub(crate) fn new(
         name: &'static str,
         listener: TcpListener,
@@ -79,16 +82,16 @@ impl Acceptor {
         }
     }
 
-    /// Starts accepting.
+    /// Spawns the accept loop, and returns the queue of connections for the gRPC server.
     pub(crate) fn start(self) -> Incoming {
-        let (out, incoming) = mpsc::channel(ACCEPTED_QUEUE);
+        let (grpc_queue, incoming) = mpsc::channel(ACCEPTED_QUEUE_CAPACITY);
         let tasks = self.tasks.clone();
-        tasks.spawn(TaskKind::Accept, async move { self.run(out).await });
+        tasks.spawn(TaskKind::Accept, async move { self.run(grpc_queue).await });
         incoming
     }
 
-    async fn run(self, out: mpsc::Sender<io::Result<Accepted>>) -> Result<(), Infallible> {
-        let stop = self.tasks.token().clone();
+    async fn run(self, grpc_queue: mpsc::Sender<io::Result<AcceptedConnection>>) -> Result<(), Infallible> {
+        let stop = self.tasks.cancellation_token().clone();
         loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -96,8 +99,8 @@ impl Acceptor {
             };
             match accepted {
                 Ok((tcp, address)) => {
-                    self.admit(tcp, address, &out);
-                    // Yield, so that a flood of connections waits for the node's other work.
+                    self.spawn_handshake(tcp, address, &grpc_queue);
+                    // Yield, so that a flood of connections cannot starve the node's other tasks.
                     tokio::task::yield_now().await;
                 }
                 Err(error) => {
@@ -108,9 +111,14 @@ impl Acceptor {
         }
     }
 
-    /// Starts the handshake. If all slots for unauthenticated connections are taken, this closes an idle connection.
-    fn admit(&self, tcp: TcpStream, address: SocketAddr, out: &mpsc::Sender<io::Result<Accepted>>) {
-        let slot = self.preauth.enter(address.ip());
+    /// Takes a pre-auth slot, which might evict another connection, and spawns the handshake.
+    fn spawn_handshake(
+        &self,
+        tcp: TcpStream,
+        address: SocketAddr,
+        grpc_queue: &mpsc::Sender<io::Result<AcceptedConnection>>,
+    ) {
+        let slot = self.preauth.acquire_slot(address.ip());
         tcp.set_nodelay(true).ok();
         let handshake = Handshake {
             name: self.name,
@@ -118,9 +126,9 @@ impl Acceptor {
             tls: self.tls.borrow().clone(),
             admission_policy: self.admission_policy.clone(),
             connections: self.connections.clone(),
-            out: out.clone(),
+            grpc_queue: grpc_queue.clone(),
         };
-        let stop = self.tasks.token().clone();
+        let stop = self.tasks.cancellation_token().clone();
         self.tasks.spawn_infallible(TaskKind::Handshake, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -137,13 +145,13 @@ struct Handshake {
     tls: Arc<rustls::ServerConfig>,
     admission_policy: AdmissionPolicy,
     connections: Connections,
-    out: mpsc::Sender<io::Result<Accepted>>,
+    grpc_queue: mpsc::Sender<io::Result<AcceptedConnection>>,
 }
 
 impl Handshake {
     async fn run(self, tcp: TcpStream, slot: PreauthSlot) {
         let (name, address) = (self.name, self.address);
-        let evicted = slot.evicted().clone();
+        let evicted = slot.eviction_token().clone();
         let result = tokio::select! {
             result = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake_tls(tcp, &slot)) => result,
             () = evicted.cancelled() => {
@@ -156,15 +164,15 @@ impl Handshake {
             Ok(Err(error)) => tracing::debug!(port = name, %address, %error, "handshake failed"),
             Ok(Ok(stream)) => match self.admit_to_grpc(stream, slot) {
                 Some(accepted) => {
-                    self.out.send(Ok(accepted)).await.ok();
+                    self.grpc_queue.send(Ok(accepted)).await.ok();
                 }
                 None => tracing::debug!(port = name, %address, "connection not admitted to gRPC"),
             },
         }
     }
 
-    /// Performs the handshake in two steps, so that the arrival of the ClientHello counts as activity and
-    /// delays eviction.
+    /// Performs the handshake in two steps, so that the arrival of the ClientHello counts as activity. That
+    /// makes the connection less likely to be evicted.
     async fn handshake_tls(&self, tcp: TcpStream, slot: &PreauthSlot) -> io::Result<TlsStream<TcpStream>> {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
         slot.record_activity();
@@ -172,31 +180,33 @@ impl Handshake {
     }
 
     /// Applies the admission policy. Returns `None` if the connection is refused, or has been passed to the web server.
-    fn admit_to_grpc(&self, stream: TlsStream<TcpStream>, slot: PreauthSlot) -> Option<Accepted> {
+    fn admit_to_grpc(&self, stream: TlsStream<TcpStream>, slot: PreauthSlot) -> Option<AcceptedConnection> {
         let tls = stream.get_ref().1;
-        let (chain, is_http2) = (tls.peer_certificates(), tls.alpn_protocol() == Some(ALPN_HTTP2));
-        let (peer, unauthenticated) = match &self.admission_policy {
-            AdmissionPolicy::CertifiedOrWeb(web) if chain.is_none() || !is_http2 => {
-                let peer = chain.and_then(Peer::of_chain);
+        let (certificates, is_http2) = (tls.peer_certificates(), tls.alpn_protocol() == Some(ALPN_HTTP2));
+        let (peer, join_port_limits) = match &self.admission_policy {
+            AdmissionPolicy::CertifiedOrWeb(web) if certificates.is_none() || !is_http2 => {
+                let peer = certificates.and_then(Peer::from_certificates);
                 web.serve(stream, peer, slot);
                 return None;
             }
             AdmissionPolicy::Certified | AdmissionPolicy::CertifiedOrWeb(_) => {
-                let peer = Peer::of_chain(chain?)?;
+                let peer = Peer::from_certificates(certificates?)?;
                 slot.mark_authenticated();
                 (Some(peer), None)
             }
-            AdmissionPolicy::Unauthenticated { lifetime, gate } => {
+            AdmissionPolicy::Unauthenticated { lifetime, rate_limiter } => {
                 // The rate limit applies after the handshake, so that bare TCP connections do not use it up.
-                let mut gate = gate.lock().unwrap_or_else(PoisonError::into_inner);
-                if !gate.allow(self.address.ip(), Instant::now()) {
+                let mut limiter = rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+                if !limiter.allow(self.address.ip(), Instant::now()) {
                     return None;
                 }
-                (None, Some(Unauthenticated::new(*lifetime, slot)))
+                // The connection never authenticates, so it keeps its pre-auth slot.
+                (None, Some(JoinPortLimits::new(*lifetime, slot)))
             }
         };
+        // Registering fails if the node has too many open connections.
         let registration = self.connections.register(peer.as_ref())?;
         let info = ConnectionInfo { peer, address: self.address };
-        Some(Accepted::new(stream, info, registration, unauthenticated))
+        Some(AcceptedConnection::new(stream, info, registration, join_port_limits))
     }
 }

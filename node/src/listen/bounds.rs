@@ -1,34 +1,38 @@
-//! Limits on a port's concurrent connections, and on the rate of unauthenticated requests to join the cluster.
+//! Limits on a port's concurrent connections, and on the rate of unauthenticated requests to join the cluster. A new node, host
+//! or user sends such a request to a node's *join port*.
+//!
+//! In this file, a *network* is one IPv4 address or one 64-bit IPv6 prefix.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-/// The most established API connections. Each takes up to about 100 KiB.
+/// The maximum number of established API connections. Each takes up to about 100 KiB of memory.
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
-/// A handshake takes two round trips; five seconds allow for a slow network and a busy machine.
+/// A TLS handshake takes two round trips; five seconds allow for a slow network and a busy machine.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most handshakes in progress on one port. There are two pools of this size: one for the networks from which
-/// a peer has recently authenticated, and one for all others. A handshake takes 12 to 40 KiB, so both pools
-/// together take at most 80 MiB.
+/// The maximum number of handshakes in progress in one pool. Each port has two pools: one for the networks from which a peer
+/// has recently authenticated, and one for all other networks. A handshake takes 12 to 40 KiB, so both pools together take at
+/// most 80 MiB.
 pub(crate) const HANDSHAKES_MAX: usize = 1024;
 
-/// Joins per second over all addresses: a farm of a thousand hosts joins in twenty seconds.
+/// The allowed rate of joins from all addresses together. At this rate, a thousand hosts join in twenty seconds.
 const JOINS_PER_SECOND: f64 = 50.0;
-/// The most joins at once, enough for a rack of machines that boot together.
+/// The largest burst of joins from all addresses together. It is enough for a rack of machines that boot at the same time.
 const JOINS_BURST: f64 = 200.0;
-/// Joins per second from one network. At this rate nobody can guess a 128-bit secret, and a client's retry
-/// loop does no harm.
+/// The allowed rate of joins from one network. At this rate nobody can guess the 128-bit secret that joining requires, and a
+/// client's retry loop does no harm.
 const JOINS_PER_SECOND_PER_NETWORK: f64 = 5.0;
-/// The most joins at once from one network, enough for hosts behind one NAT that boot together.
+/// The largest burst of joins from one network. It is enough for hosts behind one NAT that boot at the same time.
 const JOINS_BURST_PER_NETWORK: f64 = 64.0;
-/// The most networks that have a rate limit entry. When the table is full, idle networks are dropped.
+/// The maximum number of networks that the rate limiter tracks. When that number is reached, idle networks are dropped.
 const JOIN_NETWORKS_MAX: usize = 4096;
-/// A network without a request for this long is idle; idle ones are swept at the same interval.
-const JOIN_IDLE: Duration = Duration::from_secs(1);
+/// A network is idle after this long without a request. This is also the shortest time between two sweeps for idle networks.
+const NETWORK_IDLE_AFTER: Duration = Duration::from_secs(1);
 
-/// The network that one peer may be assumed to own: an IPv4 address, or a 64-bit IPv6 prefix, since every machine has a whole one.
-pub(super) fn network(address: IpAddr) -> IpAddr {
+/// The network that `address` belongs to. IPv6 addresses are grouped by their 64-bit prefix, because a single machine usually
+/// controls all addresses with that prefix.
+pub(super) fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();
@@ -42,16 +46,16 @@ pub(super) fn network(address: IpAddr) -> IpAddr {
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
     tokens: f64,
-    /// When `tokens` was last updated.
-    at: Instant,
+    updated_at: Instant,
 }
 
 impl Bucket {
-    /// Adds `rate` tokens for each second that has passed, up to `burst`. Then takes one, and returns whether there was one.
-    fn take(&mut self, now: Instant, rate: f64, burst: f64) -> bool {
-        let elapsed_s = now.saturating_duration_since(self.at).as_secs_f64();
+    /// Adds `rate` tokens for each second that has passed, up to `burst`. Then takes a token if one is available, and returns
+    /// whether it did.
+    fn try_take(&mut self, now: Instant, rate: f64, burst: f64) -> bool {
+        let elapsed_s = now.saturating_duration_since(self.updated_at).as_secs_f64();
         self.tokens = (self.tokens + elapsed_s * rate).min(burst);
-        self.at = now;
+        self.updated_at = now;
         if self.tokens < 1.0 {
             return false;
         }
@@ -64,7 +68,7 @@ impl Bucket {
 #[derive(Debug)]
 pub(crate) struct JoinRateLimiter {
     /// The bucket that all addresses share.
-    all: Bucket,
+    shared: Bucket,
     by_network: BTreeMap<IpAddr, Bucket>,
     /// When idle networks were last swept.
     last_sweep: Instant,
@@ -73,36 +77,40 @@ pub(crate) struct JoinRateLimiter {
 impl JoinRateLimiter {
     /// Creates a limiter that allows a full burst.
     pub(crate) fn new(now: Instant) -> Self {
-        Self { all: Bucket { tokens: JOINS_BURST, at: now }, by_network: BTreeMap::new(), last_sweep: now }
+        Self {
+            shared: Bucket { tokens: JOINS_BURST, updated_at: now },
+            by_network: BTreeMap::new(),
+            last_sweep: now,
+        }
     }
 
     /// Counts an attempt from `address`, and returns whether it is allowed. Loopback has no per-network
     /// limit, since all users of the machine share that address.
     pub(crate) fn allow(&mut self, address: IpAddr, now: Instant) -> bool {
-        if !address.is_loopback() && !self.allow_network(network(address), now) {
+        if !address.is_loopback() && !self.allow_network(network_of(address), now) {
             return false;
         }
-        self.all.take(now, JOINS_PER_SECOND, JOINS_BURST)
+        self.shared.try_take(now, JOINS_PER_SECOND, JOINS_BURST)
     }
 
     fn allow_network(&mut self, network: IpAddr, now: Instant) -> bool {
-        if !self.by_network.contains_key(&network) && !self.has_capacity(now) {
+        if !self.by_network.contains_key(&network) && !self.try_make_room(now) {
             return false;
         }
-        let fresh = Bucket { tokens: JOINS_BURST_PER_NETWORK, at: now };
-        self.by_network.entry(network).or_insert(fresh).take(
+        let full_bucket = Bucket { tokens: JOINS_BURST_PER_NETWORK, updated_at: now };
+        self.by_network.entry(network).or_insert(full_bucket).try_take(
             now,
             JOINS_PER_SECOND_PER_NETWORK,
             JOINS_BURST_PER_NETWORK,
         )
     }
 
-    /// Whether the table can take another network. Drops idle networks if it is full.
-    fn has_capacity(&mut self, now: Instant) -> bool {
-        let is_idle = |since: Instant| now.saturating_duration_since(since) >= JOIN_IDLE;
+    /// Drops idle networks if the table `by_network` is full. Returns whether there is room for another network.
+    fn try_make_room(&mut self, now: Instant) -> bool {
+        let is_idle = |since: Instant| now.saturating_duration_since(since) >= NETWORK_IDLE_AFTER;
         if self.by_network.len() >= JOIN_NETWORKS_MAX && is_idle(self.last_sweep) {
             self.last_sweep = now;
-            self.by_network.retain(|_, bucket| !is_idle(bucket.at));
+            self.by_network.retain(|_, bucket| !is_idle(bucket.updated_at));
         }
         self.by_network.len() < JOIN_NETWORKS_MAX
     }
@@ -112,33 +120,33 @@ impl JoinRateLimiter {
 mod tests {
     use super::*;
 
-    fn ip(last: u16) -> IpAddr {
-        let [high, low] = last.to_be_bytes();
+    fn ip(number: u16) -> IpAddr {
+        let [high, low] = number.to_be_bytes();
         IpAddr::from([10, 0, high, low])
     }
 
     #[test]
-    fn joins_pass_in_a_burst_and_then_at_the_rate() {
+    fn joins_are_allowed_in_a_burst_and_then_at_the_steady_rate() {
         let start = Instant::now();
-        let mut gate = JoinRateLimiter::new(start);
-        let passed = (0..1000).filter(|_| gate.allow(ip(1), start)).count();
+        let mut limiter = JoinRateLimiter::new(start);
+        let passed = (0..1000).filter(|_| limiter.allow(ip(1), start)).count();
         assert_eq!(passed, JOINS_BURST_PER_NETWORK as usize);
         let later = start + Duration::from_secs(1);
-        assert_eq!((0..1000).filter(|_| gate.allow(ip(1), later)).count(), 5);
-        assert!(gate.allow(ip(2), later));
+        assert_eq!((0..1000).filter(|_| limiter.allow(ip(1), later)).count(), 5);
+        assert!(limiter.allow(ip(2), later));
     }
 
     #[test]
-    fn the_gate_remembers_a_bounded_number_of_networks_and_forgets_the_idle_ones() {
+    fn the_limiter_remembers_a_bounded_number_of_networks_and_forgets_the_idle_ones() {
         let start = Instant::now();
-        let mut gate = JoinRateLimiter::new(start);
+        let mut limiter = JoinRateLimiter::new(start);
         for n in 0..20_000 {
-            gate.allow_network(ip(n), start);
+            limiter.allow_network(ip(n), start);
         }
-        assert_eq!(gate.by_network.len(), JOIN_NETWORKS_MAX);
-        assert!(gate.allow_network(ip(0), start), "a network in the table is still allowed");
-        assert!(!gate.allow_network(ip(20_000), start));
-        assert!(gate.allow_network(ip(20_000), start + JOIN_IDLE));
-        assert_eq!(gate.by_network.len(), 1);
+        assert_eq!(limiter.by_network.len(), JOIN_NETWORKS_MAX);
+        assert!(limiter.allow_network(ip(0), start), "a network in the table is still allowed");
+        assert!(!limiter.allow_network(ip(20_000), start));
+        assert!(limiter.allow_network(ip(20_000), start + NETWORK_IDLE_AFTER));
+        assert_eq!(limiter.by_network.len(), 1);
     }
 }

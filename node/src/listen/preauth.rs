@@ -1,8 +1,8 @@
-//! Limits how many connections to a port may be open without having authenticated. Each such connection holds
-//! a *slot*. A *network* is one IPv4 address or one IPv6 /64 prefix.
+//! Limits the number of *pre-auth* connections to a port: those that are open but have not authenticated yet. Each such
+//! connection holds a *slot*. A *network* is one IPv4 address or one IPv6 /64 prefix.
 //!
-//! A new connection is never refused. If all slots are taken, the limiter evicts the longest idle connection
-//! of the network that holds the most slots. A network is *known* if a peer has recently authenticated from it.
+//! A new connection is never refused. If all slots are taken, the limiter picks the network that holds the most slots, and evicts
+//! the connection of that network that has been idle longest. A network is *known* if a peer has recently authenticated from it.
 //! Known networks have a separate pool of slots, so a flood from elsewhere cannot evict their connections.
 
 use std::cmp::Reverse;
@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::listen::bounds::network;
+use crate::listen::bounds::network_of;
 
-/// At least this many networks with authenticated peers are remembered, and at most twice as many.
-const KNOWN_NETWORKS: usize = 2048;
+/// The capacity of [`KnownNetworks::recent`]. Together with `earlier`, up to twice as many known networks are remembered.
+const RECENT_NETWORKS_MAX: usize = 2048;
 
 /// The pre-auth slots of one port.
 #[derive(Debug, Clone)]
@@ -54,19 +54,19 @@ struct Occupant {
     /// The logical time of the connection's last activity, or of its arrival.
     last_active: u64,
     /// Cancelled to evict the connection.
-    evicted: CancellationToken,
+    eviction: CancellationToken,
 }
 
 /// One unauthenticated connection's slot; released on drop.
 #[derive(Debug)]
 pub(crate) struct PreauthSlot {
-    preauth: PreauthLimiter,
+    limiter: PreauthLimiter,
     network: IpAddr,
     /// Whether the network was known at arrival. This tells which pool the slot is in.
     is_known: bool,
     /// The logical time of arrival, which is the connection's key in its pool.
     arrival: u64,
-    evicted: CancellationToken,
+    eviction: CancellationToken,
 }
 
 impl PreauthLimiter {
@@ -75,23 +75,23 @@ impl PreauthLimiter {
         Self { capacity, slots: Arc::default() }
     }
 
-    fn slots(&self) -> MutexGuard<'_, Slots> {
+    fn lock_slots(&self) -> MutexGuard<'_, Slots> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A slot for a new connection from `address`, evicting another if necessary.
-    pub(crate) fn enter(&self, address: IpAddr) -> PreauthSlot {
-        let network = network(address);
-        let mut slots = self.slots();
+    /// Returns a slot for a new connection from `address`. Evicts another connection if the pool is full.
+    pub(crate) fn acquire_slot(&self, address: IpAddr) -> PreauthSlot {
+        let network = network_of(address);
+        let mut slots = self.lock_slots();
         let (arrival, is_known) = (slots.tick(), slots.known.contains(&network));
-        let evicted = CancellationToken::new();
+        let eviction = CancellationToken::new();
         let pool = slots.pool(is_known);
         if pool.len() >= self.capacity {
             pool.evict_one();
         }
-        let occupant = Occupant { last_active: arrival, evicted: evicted.clone() };
+        let occupant = Occupant { last_active: arrival, eviction: eviction.clone() };
         pool.networks.entry(network).or_default().insert(arrival, occupant);
-        PreauthSlot { preauth: self.clone(), network, is_known, arrival, evicted }
+        PreauthSlot { limiter: self.clone(), network, is_known, arrival, eviction }
     }
 }
 
@@ -113,7 +113,7 @@ impl KnownNetworks {
 
     fn add(&mut self, network: IpAddr) {
         self.recent.insert(network);
-        if self.recent.len() == KNOWN_NETWORKS {
+        if self.recent.len() == RECENT_NETWORKS_MAX {
             self.earlier = std::mem::take(&mut self.recent);
         }
     }
@@ -124,7 +124,7 @@ impl SlotPool {
         self.networks.values().map(BTreeMap::len).sum()
     }
 
-    /// Evicts the longest idle connection of the network that holds the most slots.
+    /// Picks the network that holds the most slots, and evicts its connection that has been idle longest.
     fn evict_one(&mut self) {
         let longest_idle = |occupants: &BTreeMap<u64, Occupant>| {
             occupants.iter().map(|(arrival, occupant)| (occupant.last_active, *arrival)).min().map(Reverse)
@@ -137,7 +137,7 @@ impl SlotPool {
         if let Some((_, Some(Reverse((_, arrival))), network)) = ranked.max()
             && let Some(occupant) = self.remove(network, arrival)
         {
-            occupant.evicted.cancel();
+            occupant.eviction.cancel();
         }
     }
 
@@ -154,7 +154,7 @@ impl SlotPool {
 impl PreauthSlot {
     /// Records activity on the connection.
     pub(crate) fn record_activity(&self) {
-        let mut slots = self.preauth.slots();
+        let mut slots = self.limiter.lock_slots();
         let now = slots.tick();
         let connections = slots.pool(self.is_known).networks.get_mut(&self.network);
         if let Some(occupant) = connections.and_then(|connections| connections.get_mut(&self.arrival)) {
@@ -164,18 +164,18 @@ impl PreauthSlot {
 
     /// Records that the peer has authenticated, which makes its network a known one.
     pub(crate) fn mark_authenticated(&self) {
-        self.preauth.slots().known.add(self.network);
+        self.limiter.lock_slots().known.add(self.network);
     }
 
-    /// Cancelled when the connection is evicted.
-    pub(crate) fn evicted(&self) -> &CancellationToken {
-        &self.evicted
+    /// Returns the token that is cancelled when the connection is evicted.
+    pub(crate) fn eviction_token(&self) -> &CancellationToken {
+        &self.eviction
     }
 }
 
 impl Drop for PreauthSlot {
     fn drop(&mut self) {
-        self.preauth.slots().pool(self.is_known).remove(self.network, self.arrival);
+        self.limiter.lock_slots().pool(self.is_known).remove(self.network, self.arrival);
     }
 }
 
@@ -193,67 +193,67 @@ mod tests {
     }
 
     fn is_open(slot: &PreauthSlot) -> bool {
-        !slot.evicted().is_cancelled()
+        !slot.eviction_token().is_cancelled()
     }
 
-    fn still_open(slots: &[PreauthSlot]) -> Vec<usize> {
-        (0..slots.len()).filter(|at| is_open(&slots[*at])).collect()
+    fn open_indexes(slots: &[PreauthSlot]) -> Vec<usize> {
+        (0..slots.len()).filter(|index| is_open(&slots[*index])).collect()
     }
 
     #[test]
     fn the_longest_idle_connection_is_evicted() {
-        let preauth = PreauthLimiter::new(CAPACITY);
-        let active = preauth.enter(ip(1));
-        let silent: Vec<_> = (1..CAPACITY).map(|_| preauth.enter(ip(1))).collect();
+        let limiter = PreauthLimiter::new(CAPACITY);
+        let active = limiter.acquire_slot(ip(1));
+        let silent: Vec<_> = (1..CAPACITY).map(|_| limiter.acquire_slot(ip(1))).collect();
         active.record_activity();
-        let newer: Vec<_> = (0..3).map(|_| preauth.enter(ip(1))).collect();
+        let newer: Vec<_> = (0..3).map(|_| limiter.acquire_slot(ip(1))).collect();
         assert!(is_open(&active));
-        assert_eq!((still_open(&silent), still_open(&newer)), (vec![3, 4, 5, 6], vec![0, 1, 2]));
+        assert_eq!((open_indexes(&silent), open_indexes(&newer)), (vec![3, 4, 5, 6], vec![0, 1, 2]));
     }
 
     #[test]
     fn one_network_cannot_take_the_slots_of_others() {
-        let preauth = PreauthLimiter::new(CAPACITY);
-        let other = preauth.enter(ip(2));
+        let limiter = PreauthLimiter::new(CAPACITY);
+        let other = limiter.acquire_slot(ip(2));
         let flood: Vec<_> = (0..100u16)
-            .map(|n| preauth.enter(Ipv6Addr::new(0x2001, 0xdb8, 0, 7, n, n, n, n).into()))
+            .map(|n| limiter.acquire_slot(Ipv6Addr::new(0x2001, 0xdb8, 0, 7, n, n, n, n).into()))
             .collect();
         assert!(is_open(&other));
-        assert_eq!(still_open(&flood).len(), CAPACITY - 1);
-        let third = preauth.enter(ip(3));
+        assert_eq!(open_indexes(&flood).len(), CAPACITY - 1);
+        let third = limiter.acquire_slot(ip(3));
         assert!(is_open(&other) && is_open(&third));
     }
 
     #[test]
-    fn among_equal_networks_the_longest_idle_is_evicted() {
-        let preauth = PreauthLimiter::new(CAPACITY);
-        let flood: Vec<_> = (0..20).rev().map(|n| preauth.enter(ip(n))).collect();
-        assert_eq!(still_open(&flood), Vec::from_iter(12..20));
+    fn when_networks_hold_equally_many_slots_the_longest_idle_connection_is_evicted() {
+        let limiter = PreauthLimiter::new(CAPACITY);
+        let flood: Vec<_> = (0..20).rev().map(|n| limiter.acquire_slot(ip(n))).collect();
+        assert_eq!(open_indexes(&flood), Vec::from_iter(12..20));
     }
 
     #[test]
     fn known_and_unknown_networks_have_separate_pools() {
-        let preauth = PreauthLimiter::new(CAPACITY);
-        preauth.enter(ip(1)).mark_authenticated();
-        let flood: Vec<_> = (10..100).map(|n| preauth.enter(ip(n))).collect();
-        let known: Vec<_> = (0..CAPACITY).map(|_| preauth.enter(ip(1))).collect();
-        let more: Vec<_> = (100..200).map(|n| preauth.enter(ip(n))).collect();
-        assert_eq!(still_open(&known).len(), CAPACITY);
-        assert_eq!((still_open(&flood).len(), still_open(&more).len()), (0, CAPACITY));
+        let limiter = PreauthLimiter::new(CAPACITY);
+        limiter.acquire_slot(ip(1)).mark_authenticated();
+        let flood: Vec<_> = (10..100).map(|n| limiter.acquire_slot(ip(n))).collect();
+        let known: Vec<_> = (0..CAPACITY).map(|_| limiter.acquire_slot(ip(1))).collect();
+        let more: Vec<_> = (100..200).map(|n| limiter.acquire_slot(ip(n))).collect();
+        assert_eq!(open_indexes(&known).len(), CAPACITY);
+        assert_eq!((open_indexes(&flood).len(), open_indexes(&more).len()), (0, CAPACITY));
         drop((flood, known, more));
-        let slots = preauth.slots();
+        let slots = limiter.lock_slots();
         assert_eq!((slots.known_pool.len(), slots.other_pool.len()), (0, 0));
     }
 
     #[test]
-    fn a_bounded_number_of_known_networks_is_remembered_the_latest_among_them() {
-        let preauth = PreauthLimiter::new(CAPACITY);
+    fn only_the_most_recent_known_networks_are_remembered() {
+        let limiter = PreauthLimiter::new(CAPACITY);
         for n in 0..20_000 {
-            preauth.enter(ip(n)).mark_authenticated();
+            limiter.acquire_slot(ip(n)).mark_authenticated();
         }
-        let known = &preauth.slots().known;
-        assert!(known.recent.len() + known.earlier.len() <= 2 * KNOWN_NETWORKS);
-        assert!((20_000 - KNOWN_NETWORKS as u16..20_000).all(|n| known.contains(&ip(n))));
+        let known = &limiter.lock_slots().known;
+        assert!(known.recent.len() + known.earlier.len() <= 2 * RECENT_NETWORKS_MAX);
+        assert!((20_000 - RECENT_NETWORKS_MAX as u16..20_000).all(|n| known.contains(&ip(n))));
         assert!(!known.contains(&ip(0)));
     }
 }

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use tokio::net::TcpListener;
 
-use crate::address::Binds;
+use crate::address::BindAddresses;
 use crate::listen;
 use crate::program::exit::Failure;
 
@@ -13,15 +13,16 @@ use crate::program::exit::Failure;
 pub struct Addresses {
     /// For the API.
     pub grpc: SocketAddr,
-    /// For the agents of hosts.
+    /// For host agents, the daemons on the machines that run the cluster's commands.
     pub quic: SocketAddr,
     pub raft: SocketAddr,
-    /// For newcomers to the cluster, which have no certificate yet.
+    /// For nodes, hosts and users that are joining the cluster and have no certificate yet.
     pub join: SocketAddr,
     pub metrics: Option<SocketAddr>,
 }
 
-/// Sockets are bound before anything else is opened, so that a taken port is reported immediately.
+/// The node's listening sockets. They are bound early in its startup, so that a port that is already in use is reported
+/// immediately.
 pub(crate) struct Sockets {
     pub(crate) grpc: TcpListener,
     pub(crate) quic: UdpSocket,
@@ -32,19 +33,22 @@ pub(crate) struct Sockets {
 
 impl Sockets {
     /// # Errors
-    /// A port is taken. The error names the command-line flag and the configuration key that set it.
-    pub(crate) fn bind(binds: &Binds) -> Result<Self, Failure> {
+    /// Fails if a port is already in use. The error names the command-line flag and the configuration key that choose this port.
+    pub(crate) fn bind(requested: &BindAddresses) -> Result<Self, Failure> {
         Ok(Self {
-            grpc: listen::tcp(listen::GRPC, binds.grpc)?,
-            quic: listen::udp(listen::QUIC, binds.quic)?,
-            raft: listen::tcp(listen::RAFT, binds.raft)?,
-            join: listen::tcp(listen::JOIN, binds.join)?,
-            metrics: binds.metrics.map(|at| listen::tcp(listen::METRICS, at)).transpose()?,
+            grpc: listen::bind_tcp(listen::GRPC, requested.grpc)?,
+            quic: listen::bind_udp(listen::QUIC, requested.quic)?,
+            raft: listen::bind_tcp(listen::RAFT, requested.raft)?,
+            join: listen::bind_tcp(listen::JOIN, requested.join)?,
+            metrics: requested
+                .metrics
+                .map(|address| listen::bind_tcp(listen::METRICS, address))
+                .transpose()?,
         })
     }
 
     /// # Errors
-    /// The system does not report a socket's address.
+    /// Fails if the operating system cannot report a socket's address.
     pub(crate) fn addresses(&self) -> std::io::Result<Addresses> {
         Ok(Addresses {
             grpc: self.grpc.local_addr()?,

@@ -1,7 +1,8 @@
-//! An accepted TLS connection as the gRPC server uses it. The wrapper carries the peer's identity, and fails
-//! the next read when the node wants the connection closed.
+//! Wraps an accepted TLS connection for the gRPC server. The wrapper carries the peer's identity. When this node wants to close
+//! the connection, the wrapper makes the next read fail.
 //!
-//! The *join port* is where newcomers get their first certificate, so its peers present none.
+//! The *join port* is where new nodes, hosts and users get their first certificate. Peers on that port therefore present no
+//! certificate.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,79 +21,79 @@ use tonic::transport::server::Connected;
 use crate::identity::admission::{ConnectionGuard, Peer};
 use crate::listen::preauth::PreauthSlot;
 
-/// What a request can know about its connection.
+/// The information about a connection that request handlers receive.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionInfo {
-    /// Who presented the certificate; `None` on the join port.
+    /// The identity from the peer's certificate; `None` on the join port.
     pub(crate) peer: Option<Peer>,
     /// The peer's address.
     pub(crate) address: SocketAddr,
 }
 
-/// One accepted connection.
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedConnection {
     /// `Gather` coalesces small writes.
     tls: Gather<TlsStream<TcpStream>>,
     info: ConnectionInfo,
-    /// Resolves when the peer's key is removed from the cluster or the node stops.
-    closed: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Resolves when the cluster revokes the peer's public key, or when this node stops.
+    close_requested: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Set only on the join port.
-    unauthenticated: Option<Unauthenticated>,
-    /// Keeps the connection in the node's list of open connections until it is dropped.
+    join_port_limits: Option<JoinPortLimits>,
+    /// While this guard exists, the connection stays in the node's list of open connections.
     _registration: ConnectionGuard,
 }
 
-/// The limits of a connection to the join port, where peers never authenticate. Such a connection has a fixed
-/// lifetime. It also counts against the port's limit on unauthenticated connections, so a newer connection may evict it.
-pub(crate) struct Unauthenticated {
-    lifetime: Pin<Box<Sleep>>,
+/// The limits that apply to a connection to the join port. Such a connection has a maximum lifetime. The port also has a fixed
+/// number of slots for connections. When all slots are taken, a new connection evicts an existing one.
+pub(crate) struct JoinPortLimits {
+    lifetime_timer: Pin<Box<Sleep>>,
+    /// Resolves when this connection is evicted.
     evicted: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// This connection's place within that limit.
+    /// The slot that this connection occupies.
     slot: PreauthSlot,
 }
 
-impl Unauthenticated {
-    /// `lifetime`: how long the whole connection may last.
+impl JoinPortLimits {
+    /// Starts a timer that ends the connection after `lifetime`.
     pub(crate) fn new(lifetime: Duration, slot: PreauthSlot) -> Self {
-        let evicted = Box::pin(slot.evicted().clone().cancelled_owned());
-        Self { lifetime: Box::pin(tokio::time::sleep(lifetime)), evicted, slot }
+        let evicted = Box::pin(slot.eviction_token().clone().cancelled_owned());
+        Self { lifetime_timer: Box::pin(tokio::time::sleep(lifetime)), evicted, slot }
     }
 
     fn must_close(&mut self, cx: &mut Context<'_>) -> bool {
-        self.lifetime.as_mut().poll(cx).is_ready() || self.evicted.as_mut().poll(cx).is_ready()
+        self.lifetime_timer.as_mut().poll(cx).is_ready() || self.evicted.as_mut().poll(cx).is_ready()
     }
 }
 
-impl Accepted {
+impl AcceptedConnection {
     pub(crate) fn new(
         tls: TlsStream<TcpStream>,
         info: ConnectionInfo,
         registration: ConnectionGuard,
-        unauthenticated: Option<Unauthenticated>,
+        join_port_limits: Option<JoinPortLimits>,
     ) -> Self {
-        let closed = Box::pin(registration.token().clone().cancelled_owned());
-        Self { tls: Gather::new(tls), info, closed, unauthenticated, _registration: registration }
+        let close_requested = Box::pin(registration.cancellation_token().clone().cancelled_owned());
+        Self { tls: Gather::new(tls), info, close_requested, join_port_limits, _registration: registration }
     }
 
     /// The error with which the connection must end now, if any.
     fn close_reason(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
-        if self.closed.as_mut().poll(cx).is_ready() {
+        if self.close_requested.as_mut().poll(cx).is_ready() {
             return Some(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 "identity removed or node stopping",
             ));
         }
-        self.unauthenticated.as_mut()?.must_close(cx).then(|| io::Error::from(io::ErrorKind::TimedOut))
+        self.join_port_limits.as_mut()?.must_close(cx).then(|| io::Error::from(io::ErrorKind::TimedOut))
     }
 }
 
-impl std::fmt::Debug for Accepted {
+impl std::fmt::Debug for AcceptedConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Accepted").field("info", &self.info).finish_non_exhaustive()
+        f.debug_struct("AcceptedConnection").field("info", &self.info).finish_non_exhaustive()
     }
 }
 
-impl Connected for Accepted {
+impl Connected for AcceptedConnection {
     type ConnectInfo = ConnectionInfo;
 
     fn connect_info(&self) -> ConnectionInfo {
@@ -100,7 +101,7 @@ impl Connected for Accepted {
     }
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -110,16 +111,17 @@ impl AsyncRead for Accepted {
             return Poll::Ready(Err(error));
         }
         let filled_before = buf.filled().len();
-        let read = Pin::new(&mut self.tls).poll_read(cx, buf);
+        let read_result = Pin::new(&mut self.tls).poll_read(cx, buf);
         let got_data = buf.filled().len() > filled_before;
-        if let Some(unauthenticated) = self.unauthenticated.as_ref().filter(|_| got_data) {
-            unauthenticated.slot.record_activity();
+        if let Some(join_port_limits) = self.join_port_limits.as_ref().filter(|_| got_data) {
+            // Eviction prefers connections that have long been idle, so record that this one is in use.
+            join_port_limits.slot.record_activity();
         }
-        read
+        read_result
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.tls).poll_write(cx, buf)
     }

@@ -1,6 +1,6 @@
-//! Checks the server addresses of notification channels. Any user with the developer role can add a channel, and so make the leader call
-//! a URL. Some addresses must be refused. A cloud's metadata service, for example, gives the machine's credentials to any caller on that
-//! machine.
+//! Checks the server addresses of notification channels, such as webhooks and e-mail. Any user with the developer role can add a
+//! channel, and thereby make the Raft leader connect to a URL of their choice. This module refuses addresses that such a user
+//! must not reach. A cloud's metadata service, for example, gives the machine's credentials to any caller on that machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -41,14 +41,14 @@ fn embedded_ipv4(address: Ipv6Addr) -> Option<Ipv4Addr> {
     address.to_ipv4_mapped().or_else(|| is_nat64.then(|| Ipv4Addr::new(a, b, c, d)))
 }
 
-/// Returns the host of a URL. The URL parser treats the host of an `smtp:` URL as opaque text, so it is parsed again here to recognise IP
-/// addresses in every notation.
-pub(super) fn host(url: &Url) -> Option<Host> {
+/// Returns the host of a URL. The URL parser treats the host of an `smtp:` URL as opaque text. This function therefore parses the
+/// host again, to recognise IP addresses in every notation.
+pub(super) fn parse_host(url: &Url) -> Option<Host> {
     Host::parse(url.host_str()?).ok()
 }
 
-/// Refuses a forbidden IP address. A host name passes, since [`resolve`] checks its addresses each time.
-pub(super) fn check(host: &Host) -> Result<(), AddressError> {
+/// Refuses a forbidden IP address. A host name is accepted, because [`resolve`] checks its addresses before each connection.
+pub(super) fn refuse_forbidden_ip(host: &Host) -> Result<(), AddressError> {
     match host {
         Host::Ipv4(address) if is_forbidden((*address).into()) => Err(AddressError::Forbidden),
         Host::Ipv6(address) if is_forbidden((*address).into()) => Err(AddressError::Forbidden),
@@ -56,11 +56,11 @@ pub(super) fn check(host: &Host) -> Result<(), AddressError> {
     }
 }
 
-/// Resolves a host name to its permitted addresses. Callers connect to exactly these, so the DNS record cannot change between the check
-/// and the connection.
+/// Resolves a host name to its permitted addresses. Callers connect to exactly these addresses and do not resolve the name again.
+/// Otherwise the DNS record could be changed to a forbidden address after the check.
 pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, AddressError> {
-    let found = tokio::net::lookup_host((host, port)).await.map_err(|_| AddressError::Unresolved)?;
-    keep_permitted(found.collect())
+    let resolved = tokio::net::lookup_host((host, port)).await.map_err(|_| AddressError::Unresolved)?;
+    keep_permitted(resolved.collect())
 }
 
 fn keep_permitted(mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, AddressError> {
@@ -74,11 +74,11 @@ mod tests {
 
     /// Parses and checks a URL, without opening a connection or asking a name server.
     fn check_url(url: &str) -> Result<(), AddressError> {
-        check(&host(&url.parse().unwrap()).unwrap())
+        refuse_forbidden_ip(&parse_host(&url.parse().unwrap()).unwrap())
     }
 
     #[test]
-    fn link_local_addresses_are_refused_in_every_spelling() {
+    fn link_local_addresses_are_refused_in_every_notation() {
         let hosts = [
             "169.254.0.7",
             "2851995655",

@@ -1,6 +1,8 @@
-//! Answers a session's question when a person presses a button or follows a link in a notification. The button or link carries a signed
-//! ticket that names the question and the person's notification channel. The answer is proposed to Raft in the name of the channel's
-//! owner; the state machine then checks that the owner may answer and that nobody has answered before.
+//! Answers a coding agent's question when a person presses a button or follows a link in a notification.
+//!
+//! A *channel* is one person's way of being notified through a messaging service. The button or link carries a signed *ticket*
+//! that names the question and the channel. The answer is proposed to Raft on behalf of the channel's owner. The state machine
+//! then checks that the owner is allowed to answer, and that nobody has answered before.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,14 +20,14 @@ use crate::convert::id;
 use crate::propose;
 
 /// How long the proposal of an answer is retried. This is long enough for several leader elections.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The reason for refusing an expired ticket.
-pub(super) const EXPIRED: &str = "this message is too old; `stratavore inbox` has what is still open";
+pub(super) const EXPIRED: &str = "this message is too old; run `stratavore inbox` to see the open questions";
 
-/// The result of an attempt to answer. It does not contain the question's text, so it may be sent to any channel.
+/// The result of an attempt to answer. It does not reveal the question's text, so it is safe to send over any channel.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// Holds the chosen label, or a phrase that stands for free text.
+    /// Holds the label of the chosen option, or "with your text" if the person answered with free text.
     Answered(String),
     /// Holds the reason.
     Refused(String),
@@ -40,13 +42,13 @@ impl Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Answered(what) => write!(f, "Answered: {}", text::line(what, 200)),
-            Self::Refused(why) => write!(f, "Not answered: {}", text::line(why, 500)),
+            Self::Answered(label) => write!(f, "Answered: {}", text::escape_to_single_line(label, 200)),
+            Self::Refused(reason) => write!(f, "Not answered: {}", text::escape_to_single_line(reason, 500)),
         }
     }
 }
 
-/// A ticket with a valid signature, and the channel that signed it. The ticket may have expired.
+/// A ticket with a valid signature, and the channel that it names. The expiry time has not been checked.
 #[derive(Debug)]
 pub(super) struct VerifiedTicket {
     pub(super) channel: ChannelRecord,
@@ -54,45 +56,50 @@ pub(super) struct VerifiedTicket {
 }
 
 impl VerifiedTicket {
-    /// Verifies a ticket. Returns `None` if it is forged, its channel was removed or replaced, or its owner's keys are revoked.
-    pub(super) fn verify(state: &State, text: &str) -> Option<Self> {
+    /// Verifies a ticket. Returns `None` if the ticket is forged, if its channel was removed or replaced, or if the channel's
+    /// owner no longer has access to the cluster.
+    pub(super) fn verify(state: &State, encoded: &str) -> Option<Self> {
         // Each channel has its own key for signing tickets.
-        let ticket = Ticket::verify(text, |id| Some(state.channel(id)?.secret_key.reveal()))?;
+        let ticket = Ticket::verify(encoded, |id| Some(state.channel(id)?.secret_key.reveal()))?;
         let channel = state.channel(&ticket.channel)?.clone();
-        state.user(&channel.owner)?.is_present(state).then_some(Self { channel, ticket })
+        state.user(&channel.owner)?.can_connect(state).then_some(Self { channel, ticket })
     }
 
-    /// Whether the ticket stands for one fixed choice, as a button's does.
+    /// Whether the ticket belongs to a button, and therefore stands for one fixed choice.
     pub(super) const fn is_button(&self) -> bool {
         self.ticket.choice.is_some()
     }
 
     pub(super) fn has_expired(&self, raft: &Handle) -> bool {
-        // `id::now()` is this node's wall clock.
+        // The node gives `raft` a clock at startup (`health::clock`). That clock shows the node's wall clock time, or the median
+        // of the Raft voters' clocks if the wall clock is far off. Until then, the plain wall clock (`id::now`) is used.
         raft.leader_time_or(id::now()) >= self.ticket.expires
     }
 
-    /// Returns the label of the question's choice with this number, counted from 1. An answer names its choice by label, since a label
-    /// may itself be a number.
-    pub(super) fn label(&self, raft: &Handle, number: u8) -> Option<String> {
+    /// Returns the label of the question's choice number `number`, counted from 1. The command `AnswerQuestion` accepts a
+    /// label or a number, but looks for a matching label first. If the labels are "2" and "4", then "2" selects the first choice
+    /// and not the second. So the command is always given the label.
+    pub(super) fn choice_label(&self, raft: &Handle, number: u8) -> Option<String> {
         let index = usize::from(number).checked_sub(1)?;
         raft.read(|state| state.question(&self.ticket.question)?.asked.choices.get(index).cloned())
     }
 
-    /// Answers the question with the choice that the button stands for.
-    pub(super) async fn press(
+    /// Handles the press of a button: calls [`Self::answer`] with the choice that the button stands for.
+    pub(super) async fn answer_question(
         &self,
         notifier: &Notifier,
         raft: &Handle,
         press_id: &str,
     ) -> Result<Outcome, ServiceError> {
-        let label = self.ticket.choice.and_then(|number| self.label(raft, number)).unwrap_or_default();
+        let label = self.ticket.choice.and_then(|number| self.choice_label(raft, number)).unwrap_or_default();
         self.answer(notifier, raft, press_id, (&label, "")).await
     }
 
-    /// Answers the question with a choice or with free text. `press_id` is the message service's id of the button press or reply. The
-    /// request id is derived from it, so a new leader that receives the same press again gets the same outcome. Fails if it is unknown
-    /// whether the answer was committed.
+    /// Answers the question with a choice or with free text. Fails if it is unknown whether the answer was committed.
+    ///
+    /// `press_id` is the id that the messaging service gave to the button press or reply. The Raft entry's request id is derived
+    /// from it, and entries with the same request id take effect only once. The service can deliver the same press again, for
+    /// example after a change of leader. The second delivery then has the same outcome as the first.
     pub(super) async fn answer(
         &self,
         notifier: &Notifier,
@@ -110,16 +117,19 @@ impl VerifiedTicket {
                 id: self.ticket.question.clone(),
                 choice: choice.into(),
                 text: free_text.into(),
+                // This records that the answer arrived through a messaging service.
                 through: "message".into(),
             });
             let entry = Entry {
                 actor: Actor::User(self.channel.owner.clone()),
                 request_id,
                 at: id::now(),
+                // This field restricts a command that the leader decided on to the Raft term of that decision. A person's answer
+                // is valid in any term.
                 term: None,
                 command,
             };
-            match Box::pin(propose::until_committed(raft, entry, TIMEOUT)).await {
+            match Box::pin(propose::propose_until_committed(raft, entry, PROPOSAL_TIMEOUT)).await {
                 Ok(applied) => match applied.reply.into_result() {
                     Ok(_) => {
                         Outcome::Answered(if choice.is_empty() { "with your text" } else { choice }.into())

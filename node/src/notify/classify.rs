@@ -1,8 +1,9 @@
 //! Classifies events for notifications, and selects those that a channel should report. A channel is one person's destination for
 //! notifications, with preferences that name event types or the groups in [`Group`]. Nothing here does I/O.
 //!
-//! A *question* is something that a session asks a person, such as a permission. It waits in the inbox, unless a *policy* (an automatic
-//! rule) answers it. An *epoch* is one start of a runner.
+//! A *session* is a conversation with a coding agent. A *runner* is a command that the cluster runs, such as a session's coding
+//! agent, and an *epoch* is one start of a runner. A *question* is something that a session asks a person, such as permission to
+//! run a command. It waits in the inbox (the list of open questions), unless a *policy* (an automatic rule) answers it.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -17,8 +18,8 @@ use stratavore_model::{
 use super::outbox::QueuedEvent;
 use crate::history::pattern;
 
-/// The longest time between two related reports from a host. There are two such pairs: "the session waits" with the question that it
-/// asks, and "the session has failed" with the end of its runner.
+/// How long to wait for the second of two related reports from a host. A report that a session is waiting can be followed by the
+/// session's question. A report that a session has failed can be followed by the end of its runner.
 const REPORT_DELAY_MS: u64 = 3000;
 
 /// The event groups that people are notified of by default.
@@ -28,7 +29,7 @@ pub(super) enum Group {
     Questions,
     /// A session's runner has ended without a failure, and is not restarted.
     Ends,
-    /// A session or its runner has failed, or the runner is lost.
+    /// A session or its runner has failed, or the cluster has lost contact with the runner.
     Failures,
     /// A session's runner is restarted, possibly on another host.
     Moves,
@@ -46,33 +47,33 @@ impl Group {
         }
     }
 
-    pub(super) fn is_name(word: &str) -> bool {
-        Self::ALL.iter().any(|group| group.name() == word)
+    pub(super) fn is_name(text: &str) -> bool {
+        Self::ALL.iter().any(|group| group.name() == text)
     }
 }
 
-/// Describes the failure if the event is a `runner.stopped` whose command ended by a signal, ran out of memory, or exited with a code
-/// other than 0.
-pub(super) fn failure(state: &State, event: &RecordedEvent) -> Option<String> {
+/// Describes the failure if the event is a `runner.stopped` whose command ended by a signal, ran out of memory, or exited with a
+/// code other than 0.
+pub(super) fn describe_failure(state: &State, event: &RecordedEvent) -> Option<String> {
     match event.reason.as_str() {
         _ if event.kind != EventKind::RunnerStopped => None,
         "signaled" => Some("it was ended by a signal".into()),
         "oom" => Some("it ran out of memory".into()),
         "exited" => {
             let runner = state.runner(event.runner?)?;
-            // The event may be about the runner's last start or about an earlier one.
-            let earlier = runner.earlier.iter().find(|start| Some(start.epoch) == event.epoch);
-            let last = runner.exit.as_ref().filter(|_| runner.epoch == event.epoch);
-            let code = last.or_else(|| earlier.map(|start| &start.exit))?.code?;
+            // The event is about either the runner's latest epoch or an earlier epoch.
+            let earlier_start = runner.earlier.iter().find(|start| Some(start.epoch) == event.epoch);
+            let latest_exit = runner.exit.as_ref().filter(|_| runner.epoch == event.epoch);
+            let code = latest_exit.or_else(|| earlier_start.map(|start| &start.exit))?.code?;
             (code != 0).then(|| format!("exit code {code}"))
         }
         _ => None,
     }
 }
 
-/// Returns the event's kind, except that a `runner.stopped` with a [`failure`] counts as `runner.failed`.
+/// Returns the event's kind, except that a `runner.stopped` counts as `runner.failed` if [`describe_failure`] finds a failure.
 pub(super) fn effective_kind(state: &State, event: &RecordedEvent) -> EventKind {
-    failure(state, event).map_or(event.kind, |_| EventKind::RunnerFailed)
+    describe_failure(state, event).map_or(event.kind, |_| EventKind::RunnerFailed)
 }
 
 pub(super) const fn priority(kind: EventKind) -> Priority {
@@ -97,12 +98,12 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
     }
 }
 
-/// The question's id, if the event is a `question.opened`. It is the first word of the event's reason.
+/// The question's id, if the event is a `question.opened`. The id is the first word of the event's reason.
 pub(super) fn question_id(event: &RecordedEvent) -> Option<&str> {
     event.reason.split(' ').next().filter(|_| event.kind == EventKind::QuestionOpened)
 }
 
-/// An event with the facts from the state that decide which channels report it.
+/// An event, together with the facts that are needed to choose the channels for it.
 #[derive(Debug)]
 pub(super) struct ClassifiedEvent {
     pub(super) event: RecordedEvent,
@@ -112,35 +113,40 @@ pub(super) struct ClassifiedEvent {
     started_by: Option<Actor>,
 }
 
-/// Classifies a page of events. The result may cover only the start of the page, and the caller reads the rest again later. It stops
-/// before a recent event whose related report may still arrive. If the page `is_full`, it also stops before the last event, since an
-/// event's group can depend on the next event.
+/// Classifies a page of events. The result might cover only the start of the page; the caller then reads the rest again later.
+/// Classification stops before a recent event whose related report might still arrive (see [`REPORT_DELAY_MS`]).
+///
+/// `is_page_full` means that more events might follow the page. The last event is then left out too, because an event's group can
+/// depend on the next event.
 pub(super) fn classify_page(
     state: &State,
     events: Vec<RecordedEvent>,
-    is_full: bool,
+    is_page_full: bool,
     now: Millis,
 ) -> Vec<ClassifiedEvent> {
-    // After a long outage the runner may have been dropped from the state, while its session still names it.
-    let sessions = OnceCell::new();
+    // A runner's *origin* is who launched it, and whether it belongs to a session. If events are classified long after they
+    // happened, the runner might have been deleted from the replicated state. Its origin then comes from the session that still
+    // refers to it.
+    let sessions_by_runner = OnceCell::new();
     let origin_from_session = |runner: RunnerId| {
-        let index =
+        let build_map =
             || -> BTreeMap<_, _> { state.sessions().filter_map(|row| Some((row.runner?, row))).collect() };
-        sessions.get_or_init(index).get(&runner).map(|row| (row.created_by.clone(), true))
+        let is_session = true;
+        sessions_by_runner.get_or_init(build_map).get(&runner).map(|row| (row.created_by.clone(), is_session))
     };
     let (mut events, mut classified) = (events.into_iter().peekable(), Vec::new());
     while let Some(event) = events.next() {
         let next = events.peek();
-        if is_full && next.is_none() {
+        if is_page_full && next.is_none() {
             break;
         }
-        // Who launched the event's runner, and whether that runner belongs to a session.
         let origin = event.runner.and_then(|id| {
-            let runner = state.runner(id).map(|row| (row.created_by.clone(), row.spec.session.is_some()));
-            runner.or_else(|| origin_from_session(id))
+            let origin_from_runner =
+                state.runner(id).map(|row| (row.created_by.clone(), row.spec.session.is_some()));
+            origin_from_runner.or_else(|| origin_from_session(id))
         });
         let group =
-            origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group(state, &event, next));
+            origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group_of(state, &event, next));
         let is_recent = (event.at..event.at.plus(REPORT_DELAY_MS)).contains(&now);
         if matches!(event.kind, EventKind::SessionWaited | EventKind::SessionFailed)
             && group.is_some()
@@ -153,21 +159,25 @@ pub(super) fn classify_page(
             event,
             group,
             priority,
-            started_by: origin.map(|(person, _)| person),
+            started_by: origin.map(|(launcher, _)| launcher),
         });
     }
     classified
 }
 
-/// The group of an event about a session, if it is in one. `next` is the following event in the log.
-fn group(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> Option<Group> {
+/// Returns the group of an event about a session, or `None` if no group applies. `next` is the following event.
+fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> Option<Group> {
     match effective_kind(state, event) {
         EventKind::QuestionOpened => {
             let answer = question_id(event).and_then(|id| state.question(id)?.answer.as_ref());
-            (!answer.is_some_and(|answer| answer.through.starts_with(POLICY))).then_some(Group::Questions)
+            // `through` says how the answer arrived.
+            let is_answered_by_policy = answer.is_some_and(|answer| answer.through.starts_with(POLICY));
+            (!is_answered_by_policy).then_some(Group::Questions)
         }
         EventKind::SessionWaited => waits_without_question(state, event).then_some(Group::Questions),
         EventKind::RunnerStopped => {
+            // If the runner is restarted, the same Raft entry emits `runner.restarted` next. The ids of the two events then have
+            // the same index.
             let is_restart = |next: &RecordedEvent| {
                 (next.kind, next.runner, next.id.index)
                     == (EventKind::RunnerRestarted, event.runner, event.id.index)
@@ -181,7 +191,8 @@ fn group(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> 
     }
 }
 
-/// Whether the end of the session's runner is reported as a failure anyway. The session's own failure then needs no second message.
+/// Whether the end of the session's runner is itself reported as a failure. A notification about the failed session would then be
+/// a duplicate.
 fn is_reported_by_runner_end(state: &State, event: &RecordedEvent) -> bool {
     event.runner.and_then(|id| state.runner(id)).is_some_and(|runner| {
         let has_failed = runner.state == RunnerState::Failed
@@ -191,18 +202,19 @@ fn is_reported_by_runner_end(state: &State, event: &RecordedEvent) -> bool {
     })
 }
 
-/// Whether the session waits at a dialog that is not in the inbox and shows only in its terminal, such as a login prompt.
+/// Whether the session waits at a dialog that shows only in its terminal, such as a login prompt. If it waits for a question in
+/// the inbox instead, that question causes its own notification.
 fn waits_without_question(state: &State, event: &RecordedEvent) -> bool {
     let Some(runner) = event.runner.and_then(|id| state.runner(id)) else { return false };
     let explains_wait = |question: &QuestionRecord| {
         question.runner == runner.id
             && question.closed.as_ref().is_none_or(|closed| closed.at.plus(REPORT_DELAY_MS) >= event.at)
     };
-    session::of_runner(state, runner).is_some_and(|row| row.shown_state(state) == "waiting")
+    session::session_of_runner(state, runner).is_some_and(|row| row.shown_state(state) == "waiting")
         && !state.questions().any(explains_wait)
 }
 
-/// A channel's owner, with their roles at the time of reading the state.
+/// A channel's owner, with the roles that they had when this value was created.
 #[derive(Debug)]
 pub(super) struct Person {
     pub(super) actor: Actor,
@@ -210,8 +222,8 @@ pub(super) struct Person {
 }
 
 impl Person {
-    pub(super) fn of(state: &State, channel: &ChannelRecord) -> Self {
-        let user = state.user(&channel.owner).filter(|user| user.is_present(state));
+    pub(super) fn owner_of(state: &State, channel: &ChannelRecord) -> Self {
+        let user = state.user(&channel.owner).filter(|user| user.can_connect(state));
         let roles = user.map(|user| user.roles().clone()).unwrap_or_default();
         Self { actor: Actor::User(channel.owner.clone()), roles }
     }
@@ -220,7 +232,7 @@ impl Person {
         self.roles.has(UserRole::Viewer, project)
     }
 
-    /// Only developers may read a session's content, and answer it.
+    /// Only developers may read a session's content and answer its questions.
     pub(super) fn is_developer(&self, project: Option<&ProjectName>) -> bool {
         self.roles.has(UserRole::Developer, project)
     }
@@ -238,25 +250,26 @@ impl Person {
         project: &ProjectName,
         started_by: &Actor,
     ) -> bool {
+        // With `everybody`, the channel also reports on sessions that other people have launched.
         (preferences.everybody || *started_by == self.actor)
             && self.reports_project(preferences, Some(project))
     }
 
     /// Selects the events that a channel with these preferences reports.
-    pub(super) fn select(
+    pub(super) fn select_reported_events(
         &self,
         preferences: &Preferences,
         classified: &[ClassifiedEvent],
     ) -> Vec<QueuedEvent> {
-        let patterns: Vec<_> =
-            preferences.events.iter().filter(|word| !Group::is_name(word)).cloned().collect();
+        let type_patterns: Vec<_> =
+            preferences.events.iter().filter(|entry| !Group::is_name(entry)).cloned().collect();
         let is_wanted = |ClassifiedEvent { event, group, priority, started_by }: &&ClassifiedEvent| {
             // With `everybody`, the channel also reports on runners that other people have launched.
             let concerns_owner =
                 preferences.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
             concerns_owner
-                && (group.is_some_and(|group| preferences.events.iter().any(|word| word == group.name()))
-                    || (!patterns.is_empty() && pattern::matches_any(event, &patterns)))
+                && (group.is_some_and(|group| preferences.events.iter().any(|entry| entry == group.name()))
+                    || (!type_patterns.is_empty() && pattern::matches_any(event, &type_patterns)))
                 && *priority >= preferences.min_priority
                 && self.reports_project(preferences, event.project.as_ref())
         };
@@ -269,10 +282,10 @@ impl Person {
     }
 }
 
-/// Whether a channel reports questions at all. Only such a channel gets reminders.
+/// Whether a channel reports questions at all. Only such a channel gets reminders about unanswered questions.
 pub(super) fn wants_questions(preferences: &Preferences) -> bool {
-    let by_type =
+    let wants_event_type =
         crate::history::query::type_matches(EventKind::QuestionOpened.as_str(), &preferences.events);
     preferences.min_priority <= priority(EventKind::QuestionOpened)
-        && (by_type || preferences.events.iter().any(|word| word == Group::Questions.name()))
+        && (wants_event_type || preferences.events.iter().any(|entry| entry == Group::Questions.name()))
 }

@@ -1,7 +1,11 @@
-//! The leader's loop that sends notifications. A channel is one person's destination for notifications, such as a Telegram chat. The loop
-//! reads the event log once for all channels, queues the relevant events in each channel's [`Outbox`], and has at most one message per
-//! channel in flight. Each channel's cursor, its position in the event log, is committed through Raft, so a new leader continues where
-//! the old one stopped.
+//! The leader's loop that sends notifications. A *channel* is one person's destination for notifications, such as a Telegram
+//! chat. The loop reads the event log once for all channels, queues the relevant events in each channel's [`Outbox`], and has at
+//! most one message per channel in flight. An *attempt* is the task that sends one message. A channel's *cursor* is the position
+//! in the event log up to which its events have been delivered. Cursors are committed through Raft, so a new leader continues
+//! where the old one stopped.
+//!
+//! An *open question* is a question that a coding agent, such as Claude Code, has asked and nobody has answered yet. If it stays
+//! open for long, the channel can send a reminder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,24 +24,27 @@ use super::outbox::{Batch, Outbox, QueuedEvent, SendContext};
 use super::{Notifier, service};
 use crate::leader::Term;
 
-/// The pause between two rounds of the loop. Events that occur within it go into one message.
+/// The pause between two rounds of the loop. Events that occur during the same pause can go into one message.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause while there is no channel, and between two attempts to commit a cursor.
+/// The pause between two rounds while there is no channel.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause before a failed commit of a channel's progress is retried.
+const COMMIT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The most pages of the event log that are read for a channel in one round.
 const PAGES_MAX: usize = 16;
 
 struct Channel {
-    /// The channel's settings. The progress in this copy is outdated; `outbox` has the current one.
-    row: ChannelRecord,
-    /// The channel's owner with their roles, which decide what the channel may report.
-    person: Person,
+    /// A copy of the channel's record in the replicated state, used for its settings. The `progress` field of this copy is not
+    /// updated; `outbox` tracks the current progress.
+    record: ChannelRecord,
+    /// The channel's owner, whose roles decide what the channel is allowed to report.
+    owner: Person,
     outbox: Outbox,
-    /// The time and id of each open question that this channel reports, oldest first.
+    /// For each open question that this channel reports, the time when it was asked and its id, oldest first.
     open_questions: Vec<(Millis, String)>,
-    /// The task that is sending a message, if any.
+    /// The running attempt, if any.
     attempt: Option<AbortHandle>,
-    /// The result of the last attempt, until [`Delivery::send`] passes it to the outbox.
+    /// The result of the last attempt, until [`DeliveryLoop::start_due_attempts`] passes it to the outbox.
     outcome: Option<Result<(), ServiceError>>,
 }
 
@@ -47,172 +54,193 @@ impl Drop for Channel {
     }
 }
 
-/// A question that an agent program has asked and nobody has answered, with the fields that determine which channels report it.
+/// An open question, with the fields that determine which channels report it.
 struct OpenQuestion {
     asked_at: Millis,
     id: String,
     project: ProjectName,
+    /// Who started the coding agent that asks.
     started_by: Actor,
 }
 
 /// The state of the loop.
-struct Delivery {
-    /// The Raft term in which this node leads, with the means to read the state and to propose commands.
+struct DeliveryLoop {
+    /// A handle for this node's term as Raft leader. It is used to read the replicated state and to propose commands.
     term: Term,
     notifier: Notifier,
     started_at: Instant,
     channels: BTreeMap<String, Channel>,
     attempts: JoinSet<Result<(), ServiceError>>,
-    /// The Raft index at which the channels were last copied from the state. Nothing is copied again while the state stays there.
-    channels_index: Option<u64>,
-    /// The Raft index at which the channels' open questions were last copied.
-    questions_index: Option<u64>,
+    /// The applied Raft index at which the channels were last copied from the replicated state. They are copied again only when
+    /// the applied index has changed.
+    channels_copied_at_index: Option<u64>,
+    /// The applied Raft index at which the open questions were last copied.
+    questions_copied_at_index: Option<u64>,
 }
 
 /// Sends notifications until `stop` is cancelled at the end of this node's leadership.
 pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken) {
     let (started_at, channels, attempts) = (Instant::now(), BTreeMap::new(), JoinSet::new());
-    let mut delivery = Delivery {
+    let mut delivery = DeliveryLoop {
         term,
         notifier,
         started_at,
         channels,
         attempts,
-        channels_index: None,
-        questions_index: None,
+        channels_copied_at_index: None,
+        questions_copied_at_index: None,
     };
     stop.run_until_cancelled(Box::pin(delivery.run())).await;
-    delivery.notifier.counters.set_waiting(0);
+    delivery.notifier.counters.set_waiting_events(0);
 }
 
-impl Delivery {
+impl DeliveryLoop {
     async fn run(&mut self) {
-        // Wait until everything that the previous leader committed is applied here, since that says which messages it was sending.
+        // Wait until everything that the previous leader committed is applied on this node, because those entries record which
+        // messages were in flight.
         while self.term.raft.linearize().await.is_err() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         loop {
             self.refresh_channels();
             if self.channels.is_empty() {
-                self.notifier.counters.set_waiting(0);
+                self.notifier.counters.set_waiting_events(0);
                 tokio::time::sleep(IDLE_INTERVAL).await;
                 continue;
             }
             for _ in 0..PAGES_MAX {
-                if !self.read_events() {
+                let has_more_events = self.read_events();
+                if !has_more_events {
                     break;
                 }
                 tokio::task::yield_now().await;
             }
             self.refresh_questions();
-            self.send();
+            self.start_due_attempts();
             self.advance_idle_cursors().await;
-            self.notifier
-                .counters
-                .set_waiting(self.channels.values().map(|channel| channel.outbox.queued_count()).sum());
-            self.wait().await;
+            self.notifier.counters.set_waiting_events(
+                self.channels.values().map(|channel| channel.outbox.queued_count()).sum(),
+            );
+            self.wait_for_next_round().await;
         }
     }
 
-    /// Waits until the next round is due, or until an attempt has ended.
-    async fn wait(&mut self) {
+    /// Waits until the next round is due or an attempt has ended. Stores the outcome of each ended attempt in its channel.
+    async fn wait_for_next_round(&mut self) {
         let mut ended = tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => None,
             Some(ended) = self.attempts.join_next_with_id() => Some(ended),
         };
         while let Some(result) = ended {
-            let (task, outcome) =
-                result.unwrap_or_else(|error| (error.id(), Err(ServiceError::new("a defect in the node"))));
-            let ran_task =
-                |channel: &&mut Channel| channel.attempt.as_ref().is_some_and(|attempt| attempt.id() == task);
-            if let Some(channel) = self.channels.values_mut().find(ran_task) {
+            let (task_id, outcome) = result.unwrap_or_else(|error| {
+                (error.id(), Err(ServiceError::new("the sending task panicked or was aborted")))
+            });
+            let owns_task = |channel: &&mut Channel| {
+                channel.attempt.as_ref().is_some_and(|attempt| attempt.id() == task_id)
+            };
+            if let Some(channel) = self.channels.values_mut().find(owns_task) {
                 (channel.attempt, channel.outcome) = (None, Some(outcome));
             }
             ended = self.attempts.try_join_next_with_id();
         }
     }
 
-    /// Copies new and removed channels and their owners' roles from the state. A channel that was replaced has a new `secret_key`, which
-    /// signs the links in its messages. Such a channel starts again at its committed cursor.
+    /// Brings `self.channels` up to date with the replicated state: adds new channels, drops removed channels, and updates the
+    /// owners' roles.
+    ///
+    /// When its owner sets a channel up again, the channel gets a new `secret_key` (the key that signs the links in its
+    /// messages). A channel whose key has changed is therefore dropped and added again, and continues from its committed cursor.
     fn refresh_channels(&mut self) {
         let index = Some(self.applied_index());
-        if index == self.channels_index {
+        if index == self.channels_copied_at_index {
             return;
         }
-        // The questions that a channel reports depend on its owner's roles, and a new channel has no questions yet.
-        (self.channels_index, self.questions_index) = (index, None);
+        // Force a refresh of the open questions too: a new channel has no list of them yet, and changed roles can change which
+        // questions a channel reports.
+        (self.channels_copied_at_index, self.questions_copied_at_index) = (index, None);
         let channels = &mut self.channels;
         self.term.raft.read(|state| {
-            channels.retain(|id, known| {
-                state.channel(id).is_some_and(|row| row.secret_key == known.row.secret_key)
+            channels.retain(|id, cached| {
+                state.channel(id).is_some_and(|record| record.secret_key == cached.record.secret_key)
             });
-            for row in state.channels() {
-                let person = Person::of(state, row);
-                if let Some(known) = channels.get_mut(&row.id) {
-                    known.person = person;
+            for record in state.channels() {
+                let owner = Person::owner_of(state, record);
+                if let Some(cached) = channels.get_mut(&record.id) {
+                    cached.owner = owner;
                 } else {
-                    let outbox = Outbox::new(&row.progress);
+                    let outbox = Outbox::new(&record.progress);
                     let channel = Channel {
-                        row: row.clone(),
-                        person,
+                        record: record.clone(),
+                        owner,
                         outbox,
                         open_questions: Vec::new(),
                         attempt: None,
                         outcome: None,
                     };
-                    channels.insert(row.id.clone(), channel);
+                    channels.insert(record.id.clone(), channel);
                 }
             }
         });
     }
 
     fn applied_index(&self) -> u64 {
-        self.term.raft.read_at(|_| ()).0
+        self.term.raft.read_with_applied_index(|_| ()).0
     }
 
-    /// Must run after [`Self::read_events`], so that it knows the question of every event that was read.
+    /// Updates each channel's list of open questions. It must run after [`Self::read_events`], so that the lists are at least as
+    /// recent as the queued events that announce questions.
     fn refresh_questions(&mut self) {
-        if self.questions_index == Some(self.applied_index()) {
+        if self.questions_copied_at_index == Some(self.applied_index()) {
             return;
         }
-        let (index, questions) = self.term.raft.read_at(open_questions);
-        self.questions_index = Some(index);
+        let (index, questions) = self.term.raft.read_with_applied_index(open_questions);
+        self.questions_copied_at_index = Some(index);
         for channel in self.channels.values_mut() {
-            let (preferences, person) = (&channel.row.preferences, &channel.person);
-            let reported = questions
-                .iter()
-                .filter(|open| person.reports_question(preferences, &open.project, &open.started_by));
-            channel.open_questions = reported.map(|open| (open.asked_at, open.id.clone())).collect();
+            let (preferences, owner) = (&channel.record.preferences, &channel.owner);
+            let reported = questions.iter().filter(|question| {
+                owner.reports_question(preferences, &question.project, &question.started_by)
+            });
+            channel.open_questions =
+                reported.map(|question| (question.asked_at, question.id.clone())).collect();
         }
     }
 
-    /// Reads one page of events for each distinct read position; nearly always all channels have the same one. Returns whether more
-    /// events remain.
+    /// Reads the next page of events for every channel, and queues the events that the channel reports. A channel's *read
+    /// position* is the last event that was read for it, and can be ahead of its cursor. A channel whose queue is full has none
+    /// and is skipped. Channels at the same position, which is the usual case, share one read. Returns whether more events
+    /// remain.
     fn read_events(&mut self) -> bool {
         let positions: BTreeSet<_> =
             self.channels.values().filter_map(|channel| channel.outbox.read_position()).collect();
         let (raft, mut has_more) = (&self.term.raft, false);
-        // Start with the newest position, so that a channel that advances does not match a later position and read twice.
+        // Start with the newest position. Otherwise a channel could advance to a position that is still to be handled, and would
+        // get a second page in this call.
         for position in positions.into_iter().rev() {
-            let channels_there =
+            let channels_at_position =
                 self.channels.values_mut().filter(|channel| channel.outbox.read_position() == Some(position));
             match raft.events_after(Some(position), EVENTS_READ_MAX) {
                 Ok(events) => {
-                    let (is_full, now) = (events.len() == EVENTS_READ_MAX, self.term.now());
-                    let classified = raft.read(|state| classify::classify_page(state, events, is_full, now));
+                    let (is_page_full, now) = (events.len() == EVENTS_READ_MAX, self.term.now());
+                    // Classifying assigns events to the groups that a channel can select in its preferences. It can leave out the
+                    // last events of the page, which are then read again later.
+                    let classified =
+                        raft.read(|state| classify::classify_page(state, events, is_page_full, now));
                     let Some(last) = classified.last() else { continue };
-                    for channel in channels_there {
-                        let wanted = channel.person.select(&channel.row.preferences, &classified);
+                    for channel in channels_at_position {
+                        let wanted =
+                            channel.owner.select_reported_events(&channel.record.preferences, &classified);
                         channel.outbox.extend(last.event.id, wanted);
                     }
-                    has_more |= is_full;
+                    has_more |= is_page_full;
                 }
                 Err(EventError::Trimmed { .. }) => {
-                    let Ok(Some(trimmed)) = raft.events_trimmed_upto() else { continue };
-                    // The log has deleted events that these channels had not read. Queue the id of the last of them. Reading it fails
-                    // when the message is composed, and the message then says that events are missing.
-                    let gap = QueuedEvent { event: trimmed, priority: Priority::High, question: None };
-                    channels_there.for_each(|channel| channel.outbox.extend(trimmed, [gap.clone()]));
+                    let Ok(Some(last_deleted)) = raft.events_trimmed_upto() else { continue };
+                    // The event log has deleted events that these channels had not read. Queue the id of the last deleted event
+                    // as a marker for the gap. When the message is composed, that event is not found, and the message then says
+                    // that events are missing.
+                    let gap = QueuedEvent { event: last_deleted, priority: Priority::High, question: None };
+                    channels_at_position
+                        .for_each(|channel| channel.outbox.extend(last_deleted, [gap.clone()]));
                     has_more = true;
                 }
                 Err(error) => tracing::warn!(%error, "events cannot be read for notifications"),
@@ -222,59 +250,76 @@ impl Delivery {
     }
 
     /// Passes the outcomes of finished attempts to the outboxes, and starts an attempt for each channel that has a message due.
-    fn send(&mut self) {
+    fn start_due_attempts(&mut self) {
         let (term, notifier) = (&self.term, &self.notifier);
         let (elapsed, now) = (self.started_at.elapsed(), term.now());
         for channel in self.channels.values_mut().filter(|channel| channel.attempt.is_none()) {
-            let preferences = &channel.row.preferences;
+            let preferences = &channel.record.preferences;
             let context = SendContext {
                 elapsed,
                 now,
-                min_priority: if super::is_quiet(preferences, now) {
+                // During the owner's quiet hours, only events of at least `wake_priority` are sent.
+                min_priority: if super::is_in_quiet_hours(preferences, now) {
                     preferences.wake_priority
                 } else {
                     Priority::Min
                 },
-                // The most events that one message may hold.
-                joined_max: service::joined_max(channel.row.destination.service),
+                events_per_message_max: service::events_per_message_max(channel.record.destination.service),
+                // 0 turns reminders off.
                 remind_after_ms: if classify::wants_questions(preferences) {
                     preferences.remind_after_ms
                 } else {
                     0
                 },
-                open: &channel.open_questions,
+                open_questions: &channel.open_questions,
             };
             match channel.outcome.take() {
-                Some(Ok(())) => channel.outbox.delivered(&context),
-                Some(Err(failed)) => channel.outbox.failed(elapsed, failed.retry_after),
+                Some(Ok(())) => channel.outbox.record_delivery(&context),
+                Some(Err(error)) => channel.outbox.record_failure(elapsed, error.retry_after),
                 None => {}
             }
-            if let Some(batch) = channel.outbox.next(&context) {
-                let (term, notifier, row) = (term.clone(), notifier.clone(), channel.row.clone());
-                let attempt = Attempt { term, notifier, row, done: channel.outbox.done(), batch };
+            if let Some(batch) = channel.outbox.next_batch(&context) {
+                let (term, notifier, record) = (term.clone(), notifier.clone(), channel.record.clone());
+                let attempt = Attempt {
+                    term,
+                    notifier,
+                    record,
+                    delivered_until: channel.outbox.delivered_until(),
+                    batch,
+                };
                 channel.attempt = Some(self.attempts.spawn(Box::pin(attempt.run())));
             }
         }
     }
 
-    /// Advances the cursors of idle channels into the newest segment of the event log. The log keeps every segment that a cursor has not
-    /// passed, so an idle channel would otherwise prevent trimming.
+    /// Moves the cursor of each channel that has nothing to send into the newest segment of the event log. The log deletes old
+    /// events one segment at a time, and keeps every segment that a cursor has not passed. A channel with nothing to send would
+    /// otherwise prevent the deletion.
     async fn advance_idle_cursors(&mut self) {
-        let Some(newest) =
+        let Some(newest_segment_start) =
             self.term.raft.read(|state| state.segments().next_back().map(|segment| segment.first))
         else {
             return;
         };
-        let behind = self.channels.values_mut().filter(|channel| channel.outbox.done().event < newest);
+        let behind = self
+            .channels
+            .values_mut()
+            .filter(|channel| channel.outbox.delivered_until().event < newest_segment_start);
+        // `skip_target` returns a cursor at the read position, or `None` if the channel still has something to send.
         let moves: Vec<_> = behind
             .filter_map(|channel| {
-                Some((channel.outbox.skip_target().filter(|to| to.event >= newest)?, channel))
+                Some((
+                    channel.outbox.skip_target().filter(|target| target.event >= newest_segment_start)?,
+                    channel,
+                ))
             })
             .collect();
-        let commands: Vec<_> =
-            moves.iter().map(|(to, channel)| progress_command(&channel.row, *to, None, false, "")).collect();
+        let commands: Vec<_> = moves
+            .iter()
+            .map(|(target, channel)| progress_command(&channel.record, *target, None, false, ""))
+            .collect();
         if !commands.is_empty() && self.term.propose_all(commands).await.is_ok() {
-            moves.into_iter().for_each(|(to, channel)| channel.outbox.skip_to(to));
+            moves.into_iter().for_each(|(target, channel)| channel.outbox.skip_to(target));
         }
     }
 }
@@ -288,25 +333,24 @@ fn open_questions(state: &State) -> Vec<OpenQuestion> {
         started_by: question.started_by.clone(),
     });
     let mut open: Vec<_> = open.collect();
-    open.sort_by_key(|open| open.asked_at);
+    open.sort_by_key(|question| question.asked_at);
     open
 }
 
-/// Builds the command that records a channel's progress. `done` is the cursor up to which everything is delivered, and `sending` is where
-/// the message in flight ends. `delivered` says whether a message has just been delivered. `failure` is why the last attempt failed, or
-/// empty.
+/// Builds the command that records a channel's progress. Everything up to `delivered_until` has been delivered, and the message
+/// in flight, if any, covers the events up to `sending_until`. `failure` is the reason why the last attempt failed, or empty.
 fn progress_command(
-    row: &ChannelRecord,
-    done: Cursor,
-    sending: Option<Cursor>,
-    delivered: bool,
+    record: &ChannelRecord,
+    delivered_until: Cursor,
+    sending_until: Option<Cursor>,
+    has_just_delivered: bool,
     failure: &str,
 ) -> Command {
     Command::NoteDelivery(NoteDelivery {
-        channel: row.id.clone(),
-        done,
-        sending,
-        delivered,
+        channel: record.id.clone(),
+        done: delivered_until,
+        sending: sending_until,
+        delivered: has_just_delivered,
         failure: failure.into(),
     })
 }
@@ -315,35 +359,57 @@ fn progress_command(
 struct Attempt {
     term: Term,
     notifier: Notifier,
-    row: ChannelRecord,
+    record: ChannelRecord,
     /// The cursor up to which everything was delivered before this attempt.
-    done: Cursor,
-    /// The events that the message reports.
+    delivered_until: Cursor,
+    /// The events or reminders that the message reports. `batch.end` is where the cursor will be once the message is delivered.
     batch: Batch,
 }
 
 impl Attempt {
     async fn run(self) -> Result<(), ServiceError> {
-        let (row, end) = (&self.row, self.batch.end);
-        let progress = self.term.raft.read(|state| state.channel(&row.id).map(|row| row.progress.clone()));
+        let (record, sending_until) = (&self.record, self.batch.end);
+        let progress =
+            self.term.raft.read(|state| state.channel(&record.id).map(|record| record.progress.clone()));
         let progress = progress.unwrap_or_default();
-        let failure = progress.failure.map(|failure| failure.why).unwrap_or_default();
-        // Record where the message ends before sending it, so that a new leader knows which message was in flight.
-        if progress.sending != Some(end) {
-            self.commit(progress_command(row, self.done, Some(end), false, &failure)).await;
+        let last_failure = progress.failure.map(|failure| failure.why).unwrap_or_default();
+        // Before sending, commit the cursor up to which the message reports events, so that a new leader knows which message was
+        // in flight.
+        if progress.sending != Some(sending_until) {
+            self.commit(progress_command(
+                record,
+                self.delivered_until,
+                Some(sending_until),
+                false,
+                &last_failure,
+            ))
+            .await;
         }
-        let message = self.message().map_err(ServiceError::new)?;
+        let message = self.compose_message().map_err(ServiceError::new)?;
         if let Some(message) = &message
-            && let Err(failed) = self.notifier.send(&row.destination, message).await
+            && let Err(error) = self.notifier.send(&record.destination, message).await
         {
-            // An unchanged reason is not committed again, so a service that is down for a day adds only one entry to the Raft log.
-            if failed.why != failure {
-                tracing::warn!(owner = %row.owner, channel = row.name, why = failed.why, "a notification is not delivered");
-                self.commit(progress_command(row, self.done, Some(end), false, &failed.why)).await;
+            // An unchanged reason is not committed again, so a service that is down for a day adds only one entry to the
+            // Raft log.
+            if error.reason != last_failure {
+                tracing::warn!(
+                    owner = %record.owner,
+                    channel = record.name,
+                    why = error.reason,
+                    "a notification could not be delivered"
+                );
+                self.commit(progress_command(
+                    record,
+                    self.delivered_until,
+                    Some(sending_until),
+                    false,
+                    &error.reason,
+                ))
+                .await;
             }
-            return Err(failed);
+            return Err(error);
         }
-        self.commit(progress_command(row, end, None, message.is_some(), "")).await;
+        self.commit(progress_command(record, sending_until, None, message.is_some(), "")).await;
         Ok(())
     }
 
@@ -355,19 +421,19 @@ impl Attempt {
             .await
             .is_ok_and(|applied| applied.reply.into_result().is_ok())
         {
-            tokio::time::sleep(IDLE_INTERVAL).await;
+            tokio::time::sleep(COMMIT_RETRY_INTERVAL).await;
         }
     }
 
-    /// Reads the batch's events from the event log, and composes the message.
-    fn message(&self) -> Result<Option<Message>, EventError> {
-        let read = |id: &EventId| -> Result<Option<RecordedEvent>, EventError> {
+    /// Reads the batch's events from the event log, and composes the message. Returns `None` if there is nothing to report.
+    fn compose_message(&self) -> Result<Option<Message>, EventError> {
+        let read_event = |id: &EventId| -> Result<Option<RecordedEvent>, EventError> {
             Ok(self.term.raft.events_upto(*id, 1)?.pop().filter(|event| event.id == *id))
         };
-        let events = self.batch.events.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-        let (channel, web_url, now) = (&self.row, self.notifier.web_url.as_deref(), self.term.now());
+        let events = self.batch.events.iter().map(read_event).collect::<Result<Vec<_>, _>>()?;
+        let (channel, web_url, now) = (&self.record, self.notifier.web_url.as_deref(), self.term.now());
         Ok(self.term.raft.read(|state| {
-            let person = &Person::of(state, channel);
+            let person = &Person::owner_of(state, channel);
             Composer { state, channel, person, web_url, now }.compose(&self.batch, &events)
         }))
     }

@@ -1,6 +1,8 @@
-//! HTTP calls to message services such as Slack, and the error type of all delivery attempts. Errors use fixed texts, because users see
-//! them. The errors of `reqwest` would quote the URL, which is a secret. A response body could expose any internal server that the node
-//! can reach.
+//! HTTP calls to the services that deliver notifications, such as Slack, and the error type for all delivery attempts.
+//!
+//! Users see the errors, so the errors use fixed texts. They do not include the error text of `reqwest`, because that quotes the
+//! URL, which is a secret. The response body is left out too. Users choose the URL, so showing the body would let them read from
+//! any internal server that this node can reach.
 
 use std::error::Error;
 use std::io;
@@ -15,21 +17,22 @@ use super::address::{self, AddressError};
 
 /// The time limit for sending one message, from connecting to the response.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
-/// The time limit between two reads of a long response. The push service ntfy sends a keepalive every 45 s, and Telegram replies at the
-/// end of each long poll.
+/// The time limit between two reads of a response. The node also receives messages from some services, by keeping a response
+/// open. The limit must allow for their silences: the push service ntfy sends a keepalive only every 45 s, and Telegram sends
+/// nothing until the end of a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The reason why a call to a message service failed.
+/// The reason why a call to a notification service failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceError {
-    pub(crate) why: String,
+    pub(crate) reason: String,
     /// How long the service asks us to wait before retrying.
     pub(super) retry_after: Duration,
 }
 
 impl ServiceError {
-    pub(super) fn new(why: impl ToString) -> Self {
-        Self { why: why.to_string(), retry_after: Duration::ZERO }
+    pub(super) fn new(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), retry_after: Duration::ZERO }
     }
 
     pub(super) fn timed_out() -> Self {
@@ -37,13 +40,13 @@ impl ServiceError {
     }
 
     /// Explains why the server's certificate was refused, if that is the cause of `error`.
-    pub(super) fn of_certificate(error: &(dyn Error + 'static)) -> Option<Self> {
+    pub(super) fn from_certificate_error(error: &(dyn Error + 'static)) -> Option<Self> {
         let rustls::Error::InvalidCertificate(problem) = find_cause::<rustls::Error>(error)? else {
             return None;
         };
-        let why = match problem {
+        let explanation = match problem {
             CertificateError::UnknownIssuer => {
-                "its CA is unknown; install that CA on every node, and restart them"
+                "its CA is unknown; install that CA on every node, and restart the nodes"
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "it is for another host name than the URL's"
@@ -51,14 +54,14 @@ impl ServiceError {
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => "it has expired",
             _ => "it is not a valid server certificate",
         };
-        Some(Self::new(format!("the node does not trust the server's certificate: {why}")))
+        Some(Self::new(format!("the node does not trust the server's certificate: {explanation}")))
     }
 }
 
 /// Finds the first error of type `T` among `error` and its causes.
 fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
     let mut causes = std::iter::successors(Some(error), |cause| match cause.downcast_ref::<io::Error>() {
-        // An I/O error's `source` skips the error that it wraps.
+        // `io::Error::source` skips the wrapped error, so `get_ref` is used to reach it.
         Some(io) => io.get_ref().map(|inner| inner as &(dyn Error + 'static)),
         None => (*cause).source(),
     });
@@ -73,20 +76,21 @@ impl From<reqwest::Error> for ServiceError {
         if let Some(address_error) = find_cause::<AddressError>(&error) {
             return Self::new(address_error);
         }
-        if let Some(certificate_error) = Self::of_certificate(&error) {
+        if let Some(certificate_error) = Self::from_certificate_error(&error) {
             return certificate_error;
         }
         Self::new(if error.is_connect() { "the server cannot be reached" } else { "the connection broke" })
     }
 }
 
-/// A DNS resolver that leaves out forbidden addresses, such as those of a cloud's metadata service.
+/// A DNS resolver that omits forbidden addresses, such as that of a cloud's metadata service, which hands out the machine's
+/// credentials.
 struct CheckedResolver;
 
 impl Resolve for CheckedResolver {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
-            // The port is 0 because `reqwest` fills in that of the URL.
+            // Port 0 is a placeholder; `reqwest` replaces it with the URL's port.
             let addresses: Addrs = Box::new(address::resolve(name.as_str(), 0).await?.into_iter());
             Ok(addresses)
         })
@@ -94,7 +98,7 @@ impl Resolve for CheckedResolver {
 }
 
 /// Builds the HTTP client. It follows no redirect and uses no proxy, since either would bypass [`CheckedResolver`].
-pub(super) fn client() -> Result<Client, ServiceError> {
+pub(super) fn build_client() -> Result<Client, ServiceError> {
     let builder = || -> ClientBuilder {
         Client::builder()
             .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
@@ -104,37 +108,41 @@ pub(super) fn client() -> Result<Client, ServiceError> {
             .connect_timeout(TIMEOUT)
             .read_timeout(READ_TIMEOUT)
     };
-    // A machine without CA certificates can still speak plain HTTP.
+    // Building fails on a machine without CA certificates. In that case, build a client that trusts no CA, so that plain HTTP
+    // still works.
     Ok(builder().build().or_else(|_| builder().tls_certs_only([]).build())?)
 }
 
 /// Sends a request and returns the response. A status other than 2xx is an error.
-pub(super) async fn call(request: RequestBuilder) -> Result<Response, ServiceError> {
+pub(super) async fn fetch_response(request: RequestBuilder) -> Result<Response, ServiceError> {
     let response = request.send().await?;
     if response.status().is_success() {
         return Ok(response);
     }
-    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let retry_after_secs =
+        response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     Err(ServiceError {
-        why: describe_status(response.status()),
-        retry_after: Duration::from_secs(seconds.unwrap_or(0)),
+        reason: describe_status(response.status()),
+        retry_after: Duration::from_secs(retry_after_secs.unwrap_or(0)),
     })
 }
 
 /// Sends a request within [`TIMEOUT`], and ignores the response body.
 pub(super) async fn send(request: RequestBuilder) -> Result<(), ServiceError> {
-    call(request.timeout(TIMEOUT)).await.map(drop)
+    fetch_response(request.timeout(TIMEOUT)).await.map(drop)
 }
 
+/// Describes an HTTP error status for the user. The "key" in these texts is the secret with which the node authenticates to the
+/// service.
 fn describe_status(status: StatusCode) -> String {
-    let what = match status.as_u16() {
-        300..=399 => "redirects, which is not followed",
+    let problem = match status.as_u16() {
+        300..=399 => "sends a redirect, and redirects are not followed",
         401 | 403 => "refuses the key",
-        404 | 410 => "does not know this address or key",
-        409 => "says that something else takes these updates",
+        404 | 410 => "does not know this URL or key",
+        409 => "says that another client is already receiving the messages",
         429 => "asks for fewer messages",
         400..=499 => "refuses the request",
-        _ => "fails",
+        _ => "reports an error",
     };
-    format!("the server {what} (HTTP {})", status.as_u16())
+    format!("the server {problem} (HTTP {})", status.as_u16())
 }

@@ -1,6 +1,9 @@
-//! The web page behind the link in a notification, on which a person answers a session's question. Link previews and mail scanners open
-//! links too, so a GET only shows the question, and only a POST of the page's form answers it. There is no login and no cookie: the link
-//! contains a signed ticket, which authorises one answer in the name of the person who was notified.
+//! The web page on which a person answers a question from a coding agent. The person gets a link to the page in a notification,
+//! which is sent through one of their *channels*, such as an e-mail address. A *session* is one conversation of a coding agent.
+//!
+//! Link previews and mail scanners open links too, so a GET only shows the question, and only a POST of the page's form answers
+//! it. There is no login and no cookie: the link contains a signed ticket, which authorises one answer in the name of the person
+//! who was notified.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use stratavore_model::inbox::{DENY, OPTIONS, PLAN};
 use stratavore_proto::v1;
 
 use super::answer::{EXPIRED, VerifiedTicket};
-use super::text::html;
+use super::text::escape_html;
 use crate::api::Api;
 use crate::api::caller::Operate;
 use crate::api::error::{ApiError, Refusal};
@@ -33,7 +36,7 @@ button{font:inherit;min-height:3rem;min-width:6rem;margin:0 .5rem .5rem 0}\
 label{display:block;margin-top:1rem}textarea{font:inherit;width:100%;box-sizing:border-box}";
 
 pub(crate) fn router(api: Arc<Api>) -> Router {
-    let routes = Router::new().route("/answer/{ticket}", get(show).post(answer));
+    let routes = Router::new().route("/answer/{ticket}", get(show_question).post(submit_answer));
     routes.layer(DefaultBodyLimit::max(FORM_BYTES_MAX)).with_state(api)
 }
 
@@ -46,25 +49,25 @@ struct Page {
 
 impl Page {
     fn with_sentence(status: StatusCode, title: &str, sentence: &str) -> Self {
-        Self { status, title: title.into(), content: format!("<p>{}</p>", html(sentence)) }
+        Self { status, title: title.into(), content: format!("<p>{}</p>", escape_html(sentence)) }
     }
 
-    fn refusal(status: StatusCode, why: &str) -> Self {
-        Self::with_sentence(status, "Nothing was answered", why)
+    fn refusal(status: StatusCode, reason: &str) -> Self {
+        Self::with_sentence(status, "Nothing was answered", reason)
     }
 }
 
 impl From<ApiError> for Page {
     fn from(error: ApiError) -> Self {
-        let is_final = matches!(error, ApiError::Rejected(_) | ApiError::Denied(_));
-        let status = if is_final { StatusCode::GONE } else { StatusCode::SERVICE_UNAVAILABLE };
+        let is_permanent = matches!(error, ApiError::Rejected(_) | ApiError::Denied(_));
+        let status = if is_permanent { StatusCode::GONE } else { StatusCode::SERVICE_UNAVAILABLE };
         Self::refusal(status, &Refusal::from(error).message)
     }
 }
 
 impl IntoResponse for Page {
     fn into_response(self) -> Response {
-        let (title, content) = (html(&self.title), self.content);
+        let (title, content) = (escape_html(&self.title), self.content);
         let page = format!(
             "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
              <meta name=\"viewport\" content=\"width=device-width,initial-scale=1\"><meta name=\"robots\" content=\"noindex\">\
@@ -81,62 +84,71 @@ impl IntoResponse for Page {
 
 /// Verifies the ticket of a link, or returns the page that says why it cannot be used.
 fn verify_link(api: &Api, ticket: &str) -> Result<VerifiedTicket, Page> {
-    // The buttons in a message carry tickets too, but those are not valid as links.
+    // The answer buttons in a chat notification carry tickets too, but a button's ticket is not valid in a link.
     match api
         .raft
         .read(|state| VerifiedTicket::verify(state, ticket))
         .filter(|verified| !verified.is_button())
     {
-        None => {
-            Err(Page::refusal(StatusCode::NOT_FOUND, "This link is not valid, or its channel was removed."))
-        }
+        None => Err(Page::refusal(
+            StatusCode::NOT_FOUND,
+            "This link is not valid, or the notification channel that sent it was removed.",
+        )),
         Some(verified) if verified.has_expired(&api.raft) => Err(Page::refusal(StatusCode::GONE, EXPIRED)),
         Some(verified) => Ok(verified),
     }
 }
 
-/// Fetches the open question with the permissions of the person who was notified. Also returns its full text, or `None` if only the
-/// beginning is available.
-async fn fetch(api: &Api, verified: &VerifiedTicket) -> Result<(v1::Question, Option<String>), Page> {
-    // The person has no connection here, so the hash of the public key (`spki`) is a placeholder.
+/// Fetches the open question with the permissions of the person who was notified. Also returns the question's full text. The
+/// cluster stores only the beginning of a long text, so the full text is `None` if it cannot be fetched from the session's host.
+async fn fetch_question(
+    api: &Api,
+    verified: &VerifiedTicket,
+) -> Result<(v1::Question, Option<String>), Page> {
+    // `spki` is normally the hash of the public key in the caller's TLS certificate. This caller has none, so it is a
+    // placeholder.
     let caller = Peer { actor: Actor::User(verified.channel.owner.clone()), spki: [0; 32] };
     let authorized = api.authorize::<Operate>(&caller, "get_question").await?;
     let request = v1::GetQuestionRequest { question: verified.ticket.question.clone() };
-    let found = Box::pin(api.get_question(authorized, request)).await?;
-    let question = found.question.unwrap_or_default();
+    let response = Box::pin(api.get_question(authorized, request)).await?;
+    let question = response.question.unwrap_or_default();
     if question.state != "open" {
-        let outcome = api.raft.read(|state| state.question(&question.id).map(|row| row.outcome()));
-        let outcome = outcome.unwrap_or_else(|| "is closed".into());
+        // A phrase such as "was answered at the terminal".
+        let state_phrase =
+            api.raft.read(|state| state.question(&question.id).map(|row| row.describe_state()));
+        let state_phrase = state_phrase.unwrap_or_else(|| "is closed".into());
         return Err(Page::with_sentence(
             StatusCode::GONE,
             "No longer open",
-            &format!("This question {outcome}."),
+            &format!("This question {state_phrase}."),
         ));
     }
     let full_text = if question.truncated {
-        found.problem.is_empty().then_some(found.full_text)
+        response.problem.is_empty().then_some(response.full_text)
     } else {
         Some(question.text.clone())
     };
     Ok((question, full_text))
 }
 
-async fn show(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result<Page, Page> {
-    let (question, full_text) = Box::pin(fetch(&api, &verify_link(&api, &ticket)?)).await?;
+async fn show_question(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result<Page, Page> {
+    let (question, full_text) = Box::pin(fetch_question(&api, &verify_link(&api, &ticket)?)).await?;
+    // A question offers options to choose from, or asks for approval of a plan or of a tool call.
     let action = match question.kind.as_str() {
         OPTIONS => "has a question".into(),
         PLAN => "has a plan".into(),
         _ => format!("wants to use {}", question.tool),
     };
-    let mut content = format!("<pre>\n{}</pre>", html(full_text.as_ref().unwrap_or(&question.text)));
+    let mut content = format!("<pre>\n{}</pre>", escape_html(full_text.as_ref().unwrap_or(&question.text)));
     if full_text.is_none() {
-        content.push_str("<p>This is only the beginning: the session's host does not answer. Load the page again later.</p>");
+        content.push_str("<p>This is only the beginning of the question. The rest is on the session's host, which does not respond. Load the page again later.</p>");
     }
     content.push_str("<form method=\"post\">");
     for (label, number) in question.choices.iter().zip(1_u8..) {
-        // Nobody may approve a tool call or a plan that they cannot read in full.
+        // A person must not approve a tool call or a plan that they cannot read in full, so offer only "deny" in that case.
         if full_text.is_some() || question.kind == OPTIONS || label == DENY {
-            write!(content, "<button name=\"choice\" value=\"{number}\">{}</button>", html(label)).ok();
+            write!(content, "<button name=\"choice\" value=\"{number}\">{}</button>", escape_html(label))
+                .ok();
         }
     }
     content.push_str("</form>");
@@ -162,33 +174,37 @@ struct AnswerForm {
     text: String,
 }
 
-async fn answer(
+async fn submit_answer(
     State(api): State<Arc<Api>>,
     Path(ticket): Path<String>,
     form: Result<Form<AnswerForm>, FormRejection>,
 ) -> Result<Page, Page> {
     let verified = verify_link(&api, &ticket)?;
     let bad_answer = || {
-        Page::refusal(StatusCode::BAD_REQUEST, "That answer is not valid. Go back and pick or shorten one.")
+        Page::refusal(
+            StatusCode::BAD_REQUEST,
+            "That answer is not valid. Go back and pick a choice, or write a shorter answer.",
+        )
     };
     let Form(form) = form.map_err(|_| bad_answer())?;
     let label = match form.choice {
-        Some(number) => verified.label(&api.raft, number).ok_or_else(bad_answer)?,
+        Some(number) => verified.choice_label(&api.raft, number).ok_or_else(bad_answer)?,
         None if form.text.trim().is_empty() => return Err(bad_answer()),
         None => String::new(),
     };
-    let (press_id, free_text) = (uuid::Uuid::new_v4().to_string(), form.text.replace("\r\n", "\n"));
-    match Box::pin(verified.answer(&api.notifier, &api.raft, &press_id, (&label, &free_text))).await {
+    // `answer` uses the id to recognise a repeated submission. Each POST counts as a new submission.
+    let (submission_id, free_text) = (uuid::Uuid::new_v4().to_string(), form.text.replace("\r\n", "\n"));
+    match Box::pin(verified.answer(&api.notifier, &api.raft, &submission_id, (&label, &free_text))).await {
         Ok(outcome) if outcome.is_answered() => {
             Ok(Page::with_sentence(StatusCode::OK, &outcome.to_string(), "You can close this page."))
         }
         Ok(outcome) => Err(Page::refusal(StatusCode::GONE, &outcome.to_string())),
-        Err(failed) => {
-            let next = format!(
-                "Open the link again in a moment to see whether your answer counted: {}.",
-                failed.why
+        Err(error) => {
+            let advice = format!(
+                "Your answer could not be confirmed: {}. Open the link again in a moment to see whether it was accepted.",
+                error.reason
             );
-            Err(Page::with_sentence(StatusCode::SERVICE_UNAVAILABLE, "The outcome is not known", &next))
+            Err(Page::with_sentence(StatusCode::SERVICE_UNAVAILABLE, "The outcome is not known", &advice))
         }
     }
 }

@@ -1,9 +1,12 @@
-//! Composes the content of a notification, independent of the service that carries it. A message is composed again for each delivery
-//! attempt, so it follows the recipient's current roles. Nothing here does I/O.
+//! Composes the content of a notification, independent of the service that carries it (such as ntfy, Telegram or a webhook). A
+//! message is composed again for each delivery attempt, so it reveals only what the recipient is allowed to see at that time.
+//! Nothing here does I/O.
 //!
-//! A *channel* is a person's destination for notifications. Its [`Disclosure`] limits what a message contains: only the kind of event,
-//! also names, or the full text. A *question* is what a coding agent asks a person: to allow a tool, to approve a plan, or to choose one
-//! of several options.
+//! A *channel* is a person's destination for notifications. A [`Disclosure`] level limits what a message reveals: `Nothing` gives
+//! only the kind of event, `Names` adds names, and `Full` adds the text.
+//!
+//! A *runner* is a command that the cluster runs, and a *session* is a conversation with a coding agent in a runner. A *question*
+//! is what a coding agent asks a person: to allow a tool, to approve a plan, or to choose one of several options.
 
 use serde_json::{Value, json};
 use stratavore_model::channel::{ChannelRecord, Disclosure, Priority, Service};
@@ -11,23 +14,23 @@ use stratavore_model::inbox::{DENY, OPTIONS, PLAN, QuestionRecord};
 use stratavore_model::{EventKind, Millis, ProjectName, RecordedEvent, State, canonical, session};
 
 use super::classify::{self, Person};
-use super::outbox::{Batch, REMINDER};
+use super::outbox::{Batch, REMINDER_PRIORITY};
 use super::text;
 use super::ticket::Ticket;
 use crate::convert::id;
 
 const TITLE_BYTES_MAX: usize = 200;
-/// The longest line in a message that joins several others.
+/// When several messages are joined into one, each becomes a line of at most this length.
 const LINE_BYTES_MAX: usize = 110;
 /// The longest label of a button.
 const LABEL_BYTES_MAX: usize = 48;
-/// The longest body for ntfy and Telegram. With title and footer it stays within their limits.
+/// The longest body for ntfy and Telegram. It leaves room for the title and footer within those services' size limits.
 const CHAT_BYTES_MAX: usize = 3000;
 
 #[derive(Debug, Clone)]
 pub(super) struct Button {
     pub(super) label: String,
-    /// The signed token that lets the button answer its question.
+    /// A *ticket* is a signed token that authorizes its bearer to answer one question.
     pub(super) ticket: String,
 }
 
@@ -41,10 +44,10 @@ pub(crate) struct Message {
     pub(super) at: Millis,
     pub(super) priority: Priority,
     /// The name of the emoji that ntfy shows with the message.
-    pub(super) tag: &'static str,
+    pub(super) emoji: &'static str,
     pub(super) title: String,
     pub(super) body: String,
-    /// A `stratavore` command that shows more.
+    /// Tells the recipient which `stratavore` command shows more details. Empty if there is none.
     hint: String,
     /// The events as JSON, for webhooks.
     pub(super) events: Vec<Value>,
@@ -55,13 +58,13 @@ pub(crate) struct Message {
     pub(super) link: Option<String>,
 }
 
-pub(super) fn timestamp(at: Millis) -> String {
-    jiff::Timestamp::from_millisecond(id::millis(at)).unwrap_or_default().to_string()
+pub(super) fn format_timestamp(at: Millis) -> String {
+    jiff::Timestamp::from_millisecond(id::millis_to_proto(at)).unwrap_or_default().to_string()
 }
 
-/// Derives a message id from the channel and from `key`, which must be unique among the channel's messages.
-fn message_id(channel: &ChannelRecord, key: &impl serde::Serialize) -> String {
-    format!("msg_{}", data_encoding::HEXLOWER.encode(&canonical::hash(&(&channel.id, key))[..10]))
+/// Derives a message id from the channel and from `unique_value`, which must be unique among the channel's messages.
+fn message_id(channel: &ChannelRecord, unique_value: &impl serde::Serialize) -> String {
+    format!("msg_{}", data_encoding::HEXLOWER.encode(&canonical::hash(&(&channel.id, unique_value))[..10]))
 }
 
 impl Message {
@@ -71,9 +74,9 @@ impl Message {
             kind,
             at,
             priority,
-            tag: if priority >= Priority::High { "warning" } else { "information_source" },
-            title: text::line(title, TITLE_BYTES_MAX),
-            body: text::block(body.trim_end()),
+            emoji: if priority >= Priority::High { "warning" } else { "information_source" },
+            title: text::escape_to_single_line(title, TITLE_BYTES_MAX),
+            body: text::escape_hidden(body.trim_end()),
             hint: String::new(),
             events: Vec::new(),
             buttons: Vec::new(),
@@ -83,12 +86,17 @@ impl Message {
     }
 
     /// Creates the message that `stratavore notify test` sends.
-    pub(crate) fn test(channel: &ChannelRecord, custom_text: &str, priority: Priority, now: Millis) -> Self {
+    pub(crate) fn for_channel_test(
+        channel: &ChannelRecord,
+        custom_text: &str,
+        priority: Priority,
+        now: Millis,
+    ) -> Self {
         let body = if custom_text.is_empty() { "This channel works." } else { custom_text };
         let message = Self::new("notification.test", now, priority, "A message from Stratavore", body);
         Self {
             id: message_id(channel, &("test", now, custom_text)),
-            body: text::cut(&message.body, CHAT_BYTES_MAX),
+            body: text::truncate_with_ellipsis(&message.body, CHAT_BYTES_MAX),
             ..message
         }
     }
@@ -115,44 +123,52 @@ pub(super) struct Composer<'a> {
 }
 
 impl Composer<'_> {
-    /// Composes the message for a batch. `events` holds the batch's events, with `None` for each that was trimmed from the event log.
-    /// Returns `None` if the recipient may no longer see any of the content.
+    /// Composes the message for a batch, which lists the events or the reminders of open questions that are sent together.
+    /// `events` holds the batch's events, with `None` for each one that has already been trimmed (deleted) from the event log.
+    /// Returns `None` if the recipient is no longer allowed to see any of the content.
     pub(super) fn compose(&self, batch: &Batch, events: &[Option<RecordedEvent>]) -> Option<Message> {
         let visible = events.iter().flatten().filter(|event| self.person.may_view(event.project.as_ref()));
         let reminders = batch.reminders.iter().filter_map(|id| self.state.question(id)).map(|question| {
-            let message = self.question(question, "Still waiting: ");
+            let message = self.compose_question(question, "Still waiting: ");
             let events = vec![json!({"question": self.question_fields(question)})];
-            Message { kind: "question.reminder", priority: REMINDER, events, ..message }
+            Message { kind: "question.reminder", priority: REMINDER_PRIORITY, events, ..message }
         });
         let gap_notice = events.iter().any(Option::is_none).then(|| {
-            let title = "Notifications are missing: their events were trimmed before they could be delivered";
+            let title = "Notifications are missing: their events were deleted from the event log before they could be delivered";
             let events = vec![json!({"type": "notification.gap"})];
             Message { events, ..Message::new("notification.gap", self.now, Priority::High, title, "") }
         });
-        let mut parts: Vec<_> =
-            gap_notice.into_iter().chain(visible.map(|event| self.event(event))).chain(reminders).collect();
-        let message = if parts.len() > 1 { join(parts) } else { parts.pop()? };
+        let mut parts: Vec<_> = gap_notice
+            .into_iter()
+            .chain(visible.map(|event| self.compose_event(event)))
+            .chain(reminders)
+            .collect();
+        let message = if parts.len() > 1 { join_messages(parts) } else { parts.pop()? };
+        // `batch.end` is the position in the channel's events and reminders at which this batch ends. It differs for each batch,
+        // so it identifies the message.
         Some(Message { id: message_id(self.channel, &batch.end), ..message })
     }
 
-    /// How much a message about `project` may reveal: the lesser of what the channel asks for and what its owner's role allows.
+    /// How much a message about `project` is allowed to reveal: the lesser of the channel's setting and what its owner's role
+    /// permits. Only a person with the developer role is allowed to read a session's text and to answer its questions.
     fn disclosure(&self, project: Option<&ProjectName>) -> Disclosure {
         let allowed = if self.person.is_developer(project) { Disclosure::Full } else { Disclosure::Names };
-        self.channel.preferences.text.min(allowed)
+        let requested = self.channel.preferences.text;
+        requested.min(allowed)
     }
 
     /// Composes the message for one event.
-    fn event(&self, event: &RecordedEvent) -> Message {
+    fn compose_event(&self, event: &RecordedEvent) -> Message {
         let disclosure = self.disclosure(event.project.as_ref());
         let runner = event.runner.and_then(|id| self.state.runner(id));
         let name = runner.map(|row| row.name.to_string()).or_else(|| event.runner.map(|id| id.to_string()));
         // This is `event.kind`, except that a runner that stopped with an error counts as failed.
         let effective_kind = classify::effective_kind(self.state, event);
-        let reason = classify::failure(self.state, event).unwrap_or_else(|| event.reason.clone());
+        let reason = classify::describe_failure(self.state, event).unwrap_or_else(|| event.reason.clone());
         let mut fields = json!({
             "id": event.id.to_string(),
             "type": event.kind.as_str(),
-            "time": timestamp(event.at),
+            "time": format_timestamp(event.at),
             "priority": classify::priority(effective_kind).as_str(),
         });
         if disclosure >= Disclosure::Names {
@@ -166,11 +182,11 @@ impl Composer<'_> {
         }
         if let Some(question) = classify::question_id(event).and_then(|id| self.state.question(id)) {
             fields["question"] = self.question_fields(question);
-            return Message { events: vec![fields], ..self.question(question, "") };
+            return Message { events: vec![fields], ..self.compose_question(question, "") };
         }
         let name = name.filter(|_| disclosure >= Disclosure::Names);
         let summary =
-            runner.and_then(|runner| session::of_runner(self.state, runner)).map(|row| &row.summary);
+            runner.and_then(|runner| session::session_of_runner(self.state, runner)).map(|row| &row.summary);
         let body = match (event.kind, summary) {
             _ if disclosure < Disclosure::Full => String::new(),
             (EventKind::SessionWaited | EventKind::SessionFailed, Some(summary)) => summary.detail.clone(),
@@ -180,7 +196,7 @@ impl Composer<'_> {
             }
             _ => reason,
         };
-        let title = title(event, effective_kind, name.as_deref(), disclosure);
+        let title = build_title(event, effective_kind, name.as_deref(), disclosure);
         let message = Message::new(
             event.kind.as_str(),
             event.at,
@@ -188,13 +204,15 @@ impl Composer<'_> {
             &title,
             body.trim(),
         );
-        let verb = if event.kind == EventKind::SessionWaited { "attach" } else { "describe" };
-        let hint = event.runner.filter(|_| name.is_some()).map(|id| format!("stratavore {verb} {id}"));
+        // `SessionWaited` means that the session is waiting for a person at its terminal, so suggest attaching to that terminal.
+        let subcommand = if event.kind == EventKind::SessionWaited { "attach" } else { "describe" };
+        let hint = event.runner.filter(|_| name.is_some()).map(|id| format!("stratavore {subcommand} {id}"));
         Message { hint: hint.unwrap_or_default(), events: vec![fields], ..message }
     }
 
     /// Describes a question as JSON, for webhooks.
     fn question_fields(&self, question: &QuestionRecord) -> Value {
+        // `asked` is the content of the question, as the coding agent sent it.
         let (asked, state) = (&question.asked, question.state());
         match self.disclosure(Some(&question.project)) {
             Disclosure::Full => json!({
@@ -211,24 +229,27 @@ impl Composer<'_> {
     }
 
     /// Composes the message for a question. `prefix` goes before the title.
-    fn question(&self, question: &QuestionRecord, prefix: &str) -> Message {
+    fn compose_question(&self, question: &QuestionRecord, prefix: &str) -> Message {
         let (asked, disclosure) = (&question.asked, self.disclosure(Some(&question.project)));
         let is_developer = self.person.is_developer(Some(&question.project));
-        let who = format!("{} in {}", question.session_name, question.project);
+        let session_label = format!("{} in {}", question.session_name, question.project);
         let title = match asked.kind.as_str() {
             _ if disclosure == Disclosure::Nothing => "A session has a question".to_owned(),
-            kind if kind == OPTIONS || !is_developer => format!("{who} has a question"),
-            PLAN => format!("{who} has a plan"),
-            // Chat apps make links of what looks like an address in a title.
+            kind if kind == OPTIONS || !is_developer => format!("{session_label} has a question"),
+            PLAN => format!("{session_label} has a plan"),
+            // Leave out a tool name that looks like a web or email address, because chat apps would turn it into a link.
             _ if asked.tool.contains(['.', '/', '@', ':']) || asked.tool.is_empty() => {
-                format!("{who} wants to use a tool")
+                format!("{session_label} wants to use a tool")
             }
-            _ => format!("{who} wants to use {}", asked.tool),
+            _ => format!("{session_label} wants to use {}", asked.tool),
         };
         let mut body = String::new();
         if !question.is_open() {
-            let outcome =
-                if disclosure == Disclosure::Full { question.outcome() } else { "is no longer open".into() };
+            let outcome = if disclosure == Disclosure::Full {
+                question.describe_state()
+            } else {
+                "is no longer open".into()
+            };
             body = format!("It {outcome}.\n");
         }
         if disclosure == Disclosure::Full {
@@ -242,19 +263,24 @@ impl Composer<'_> {
         let is_chat = matches!(self.channel.destination.service, Service::Ntfy | Service::Telegram);
         let body_bytes_max = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };
         let is_complete = !asked.truncated && message.body.len() <= body_bytes_max;
-        (message.tag, message.body) = ("question", text::cut(&message.body, body_bytes_max));
+        (message.emoji, message.body) =
+            ("question", text::truncate_with_ellipsis(&message.body, body_bytes_max));
         if !(is_developer && question.is_open()) {
             return message;
         }
-        let cut =
-            if is_complete || disclosure < Disclosure::Full { "" } else { "This is only the beginning. " };
-        message.hint = format!("{cut}stratavore inbox show {}", question.id);
+        let truncation_notice = if is_complete || disclosure < Disclosure::Full {
+            ""
+        } else {
+            "This is only the beginning of the question. "
+        };
+        message.hint = format!("{truncation_notice}stratavore inbox show {}", question.id);
         message.link = self
             .web_url
-            .zip(self.ticket(question, None))
+            .zip(self.sign_ticket(question, None))
             .map(|(url, ticket)| format!("{url}/answer/{ticket}"));
         if is_chat && disclosure == Disclosure::Full {
-            // People must not allow what they have not seen in full.
+            // A person must not approve a tool or a plan without seeing its full text. If the text is incomplete, only the button
+            // that denies is offered. A choice between options keeps all its buttons.
             let offered = asked
                 .choices
                 .iter()
@@ -263,8 +289,8 @@ impl Composer<'_> {
             let button = |(label, number): (&String, u8)| {
                 let label = if asked.kind == OPTIONS { format!("{number}. {label}") } else { label.clone() };
                 Some(Button {
-                    label: text::line(&label, LABEL_BYTES_MAX),
-                    ticket: self.ticket(question, Some(number))?,
+                    label: text::escape_to_single_line(&label, LABEL_BYTES_MAX),
+                    ticket: self.sign_ticket(question, Some(number))?,
                 })
             };
             message.buttons = offered.filter_map(button).collect();
@@ -273,8 +299,10 @@ impl Composer<'_> {
         message
     }
 
-    /// Signs the token that a button (with a `choice`) or a link (without) carries. Returns `None` if the channel has buttons turned off.
-    fn ticket(&self, question: &QuestionRecord, choice: Option<u8>) -> Option<String> {
+    /// Signs a ticket for `question`. A button's ticket has the number of a `choice`; a link's ticket has none. Returns `None` if
+    /// the channel has buttons and links turned off.
+    fn sign_ticket(&self, question: &QuestionRecord, choice: Option<u8>) -> Option<String> {
+        // `buttons_ms` is how long buttons and links stay valid. 0 turns them off.
         let lifetime_ms = Some(self.channel.preferences.buttons_ms).filter(|ms| *ms != 0)?;
         let (channel, question) = (self.channel.id.clone(), question.id.clone());
         Ticket { channel, question, choice, expires: self.now.plus(lifetime_ms) }
@@ -282,8 +310,8 @@ impl Composer<'_> {
     }
 }
 
-/// Builds the title for an event. `name` is the runner's name, if it may be disclosed.
-fn title(
+/// Builds the title for an event. `name` is the runner's name, if the message is allowed to reveal it.
+fn build_title(
     event: &RecordedEvent,
     effective_kind: EventKind,
     name: Option<&str>,
@@ -297,7 +325,7 @@ fn title(
         (_, None, Some(host)) => Some(format!("host {host}")),
         _ => None,
     };
-    let predicate = match effective_kind {
+    let what_happened = match effective_kind {
         EventKind::QuestionOpened => "had a question",
         EventKind::SessionWaited => "is waiting for you at its terminal",
         EventKind::SessionTurnEnded => "has finished a turn",
@@ -306,18 +334,18 @@ fn title(
         EventKind::RunnerStopped => "has ended",
         EventKind::RunnerFailed => "has failed",
         EventKind::RunnerLost => "is lost: its host does not answer",
-        EventKind::RunnerRestarted => "moves or restarts",
+        EventKind::RunnerRestarted => "is restarting or moving to another host",
         kind => return subject.map_or_else(|| kind.to_string(), |subject| format!("{kind}: {subject}")),
     };
-    format!("{} {predicate}", subject.as_deref().unwrap_or("A session"))
+    format!("{} {what_happened}", subject.as_deref().unwrap_or("A session"))
 }
 
 /// Joins several messages into one that has a line for each, in order.
-fn join(parts: Vec<Message>) -> Message {
+fn join_messages(parts: Vec<Message>) -> Message {
     let line = |part: &Message| {
         let whole =
             if part.body.is_empty() { part.title.clone() } else { format!("{}: {}", part.title, part.body) };
-        text::line(&whole, LINE_BYTES_MAX)
+        text::escape_to_single_line(&whole, LINE_BYTES_MAX)
     };
     let body = parts.iter().map(line).collect::<Vec<_>>().join("\n");
     let priority = parts.iter().map(|part| part.priority).max().unwrap_or(Priority::Default);
@@ -343,13 +371,14 @@ mod tests {
     use crate::notify::settings::Settings;
 
     #[test]
-    fn trimmed_events_are_reported_and_events_that_the_owner_may_not_see_are_dropped() {
+    fn trimmed_events_are_reported_and_events_hidden_from_the_owner_are_dropped() {
         let request = AddChannelRequest {
             service: "slack".into(),
             url: "https://slack.example".into(),
             ..Default::default()
         };
-        let Settings { name, destination, preferences, .. } = Settings::of(&request, false).unwrap();
+        let Settings { name, destination, preferences, .. } =
+            Settings::from_request(&request, false).unwrap();
         let channel = &ChannelRecord {
             id: "c".into(),
             owner: "nobody".parse().unwrap(),
@@ -361,8 +390,13 @@ mod tests {
             progress: Progress::default(),
         };
         let state = &State::new();
-        let composer =
-            Composer { state, channel, person: &Person::of(state, channel), web_url: None, now: Millis(0) };
+        let composer = Composer {
+            state,
+            channel,
+            person: &Person::owner_of(state, channel),
+            web_url: None,
+            now: Millis(0),
+        };
         let batch = Batch { end: Cursor::default(), events: Vec::new(), reminders: Vec::new() };
         let alert = Some(event(1, EventKind::SystemAlert));
         assert!(composer.compose(&batch, std::slice::from_ref(&alert)).is_none());

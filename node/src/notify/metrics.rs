@@ -1,5 +1,5 @@
-//! Prometheus metrics of notifications. They are labelled by message service and outcome, and never by person or by channel (a person's
-//! destination for notifications).
+//! Prometheus metrics of notifications. They are labelled by message service (such as Telegram) and outcome, and never by person
+//! or channel. A *channel* is one person's destination for notifications.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,19 +9,19 @@ use stratavore_model::State;
 use stratavore_model::channel::Service;
 
 use super::Notifier;
-use crate::health::family::{counter, float, labels, single_gauge};
+use crate::health::metric_family::{counter_family, label_pairs, single_gauge, u64_to_f64};
 
 /// A count for each pair of message service and outcome.
-type ByService = BTreeMap<(Service, &'static str), u64>;
+type CountsByServiceAndOutcome = BTreeMap<(Service, &'static str), u64>;
 
 #[derive(Default)]
 struct Counts {
     /// Attempts to send a message.
-    attempts: ByService,
-    /// People's answers to questions that arrived through a message service.
-    answers: ByService,
-    /// The number of events that wait to be sent.
-    waiting: u64,
+    attempts: CountsByServiceAndOutcome,
+    /// Answers that people have sent through a message service, to questions from coding agents.
+    answers: CountsByServiceAndOutcome,
+    /// The number of the cluster's events for which a notification has yet to be sent.
+    waiting_events: u64,
 }
 
 #[derive(Clone, Default)]
@@ -45,22 +45,23 @@ impl Counters {
             1;
     }
 
-    pub(super) fn set_waiting(&self, events: usize) {
-        self.lock().waiting = events as u64;
+    pub(super) fn set_waiting_events(&self, events: usize) {
+        self.lock().waiting_events = events as u64;
     }
 }
 
 impl Notifier {
     /// The metrics of notifications, for one scrape.
-    pub(crate) fn families(&self, state: &State) -> Vec<MetricFamily> {
-        let progress = || state.channels().map(|channel| &channel.progress);
-        let failing =
-            progress().filter(|progress| progress.failure.is_some() || progress.answers_failure.is_some());
-        let samples = |counts: &ByService| -> Vec<_> {
+    pub(crate) fn metric_families(&self, state: &State) -> Vec<MetricFamily> {
+        // A channel's `progress` includes its failures to send messages (`failure`) and to fetch answers (`answers_failure`).
+        let delivery_states = || state.channels().map(|channel| &channel.progress);
+        let failing = delivery_states()
+            .filter(|delivery| delivery.failure.is_some() || delivery.answers_failure.is_some());
+        let to_samples = |counts: &CountsByServiceAndOutcome| -> Vec<_> {
             let pairs = counts.iter();
             pairs
                 .map(|((service, outcome), count)| {
-                    (labels(&[("service", service.as_str()), ("outcome", outcome)]), float(*count))
+                    (label_pairs(&[("service", service.as_str()), ("outcome", outcome)]), u64_to_f64(*count))
                 })
                 .collect()
         };
@@ -68,28 +69,28 @@ impl Notifier {
         vec![
             single_gauge(
                 "stratavore_notification_channels",
-                "Channels of all people.",
-                float(progress().len() as u64),
+                "The number of notification channels, over all people.",
+                u64_to_f64(delivery_states().len() as u64),
             ),
             single_gauge(
                 "stratavore_notification_channels_failing",
                 "Channels whose messages do not arrive, or whose answers cannot be fetched.",
-                float(failing.count() as u64),
+                u64_to_f64(failing.count() as u64),
             ),
-            counter(
+            counter_family(
                 "stratavore_notification_attempts_total",
                 "Messages that this node has tried to send, by service and outcome.",
-                samples(&counts.attempts),
+                to_samples(&counts.attempts),
             ),
-            counter(
+            counter_family(
                 "stratavore_notification_answers_total",
-                "Answers by signed buttons, replies and links that this node has handled.",
-                samples(&counts.answers),
+                "Answers that this node has handled, given through a button, a reply or a link in a notification.",
+                to_samples(&counts.answers),
             ),
             single_gauge(
                 "stratavore_notification_waiting_events",
-                "Events that wait for a channel, also for the end of quiet hours; 0 on a node that does not lead.",
-                float(counts.waiting),
+                "Events that wait to be sent, including those held back during a channel's quiet hours; 0 except on the leader.",
+                u64_to_f64(counts.waiting_events),
             ),
         ]
     }

@@ -1,11 +1,14 @@
-//! Sends notifications about events to people, and receives their answers to the questions of sessions. Each person configures channels;
-//! a channel is a destination at a message service, such as a Telegram chat or an e-mail address.
+//! Notifies people of cluster events, and receives their answers to questions that coding agents (such as Claude Code) have
+//! asked. Each person configures *channels*. A channel is a destination at a message service, such as a Telegram chat or an
+//! e-mail address.
 //!
-//! To send, the leader's loop in `deliver` reads the event log. `classify` selects each channel's events, `outbox` decides when to send
-//! them, `message` composes the text, and `service` calls the message service.
+//! Notifications are sent by a loop in `deliver`, which runs on the Raft leader and reads the cluster's event log. `classify`
+//! selects each channel's events, `outbox` decides when to send them, `message` composes the text, and `service` calls the
+//! message service.
 //!
-//! Answers arrive in `listen` (buttons in Telegram and ntfy) or in `links` (a web page). Both verify a signed `ticket`, and `answer` then
-//! answers the question in the name of the channel's owner.
+//! Answers are received by `listen` (from buttons in Telegram and ntfy) or by `links` (from a web page). Each button or link
+//! carries a `ticket`, a signed string that identifies the question and the answer. Once the ticket is verified, the `answer`
+//! module submits the answer on behalf of the channel's owner.
 
 mod address;
 mod answer;
@@ -37,7 +40,7 @@ use crate::time_zone;
 pub(crate) struct Notifier {
     /// The base URL for links in messages, if `web.url` is configured.
     pub(crate) web_url: Option<String>,
-    /// The HTTP client. It is created on first use, since creating it reads all CA certificates of the machine.
+    /// The HTTP client. It is created on first use, because creating it is costly: it reads all of the machine's CA certificates.
     client: Arc<OnceLock<Result<Client, ServiceError>>>,
     counters: Counters,
 }
@@ -48,16 +51,16 @@ impl Notifier {
     }
 
     fn client(&self) -> Result<&Client, ServiceError> {
-        self.client.get_or_init(http::client).as_ref().map_err(Clone::clone)
+        self.client.get_or_init(http::build_client).as_ref().map_err(Clone::clone)
     }
 }
 
-/// Whether `now` is within the channel's quiet hours. If this node does not know the time zone, the answer is no, so that messages are
-/// sent.
-pub(crate) fn is_quiet(preferences: &Preferences, now: Millis) -> bool {
+/// Whether `now` is within the quiet hours (the daily do-not-disturb period) in a channel's `preferences`. Returns false if
+/// this node does not know the channel's time zone, so that no message is held back by mistake.
+pub(crate) fn is_in_quiet_hours(preferences: &Preferences, now: Millis) -> bool {
     preferences.quiet.is_some_and(|hours| {
         let zone = time_zone::find(&preferences.time_zone).ok();
-        let at = jiff::Timestamp::from_millisecond(crate::convert::id::millis(now)).ok();
+        let at = jiff::Timestamp::from_millisecond(crate::convert::id::millis_to_proto(now)).ok();
         zone.zip(at).is_some_and(|(zone, at)| {
             let local = zone.to_datetime(at);
             let minute_of_day =

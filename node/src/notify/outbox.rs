@@ -1,9 +1,10 @@
-//! The queue of one notification channel (one person's destination, such as a Telegram chat). It decides what the next message contains
-//! and when it is sent: it keeps the order, joins events, limits the rate, respects quiet hours, adds reminders of open questions, and
-//! backs off after failures. It does no I/O and reads no clock.
+//! The queue of one notification channel (one person's destination, such as a Telegram chat). It decides what the next message
+//! contains and when that message is sent. It keeps events in order, *joins* several events into one message, limits the rate,
+//! respects quiet hours, and backs off after failures. It also adds reminders of *open questions*, which coding agents have asked
+//! and nobody has answered yet. It does no I/O and reads no clock.
 //!
-//! A [`Cursor`] marks progress with two values. `event` is the last event that is covered. `reminded` is a time: questions that were
-//! asked up to then need no further reminder. Several events are *joined* when they are sent in one message.
+//! A [`Cursor`] says how far delivery has come, and has two parts. `event` is the newest event that it covers. `reminded` is a
+//! time: questions that were asked up to then need no further reminder.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,20 +12,21 @@ use std::time::Duration;
 use stratavore_model::channel::{Cursor, Priority, Progress, QuietHours};
 use stratavore_model::{EventId, Millis};
 
-/// When this many events are queued, no more are read; the rest stay in the event log.
-const WAITING_MAX: usize = 10_000;
-/// Up to this many open questions each get their own message, with buttons; more are joined.
+/// When this many events are queued, no more are read from the cluster's event log until the queue shrinks.
+const QUEUED_MAX: usize = 10_000;
+/// If at most this many open questions are queued, each gets its own message, with buttons for answering. If there are more, they
+/// are joined like other events.
 const SEPARATE_QUESTIONS_MAX: usize = 10;
-/// After [`BURST`] messages in a row, one is sent per period, and events that arrive meanwhile are joined.
-const PERIOD: Duration = Duration::from_secs(5);
-const BURST: u32 = 5;
+/// After [`BURST_MAX`] messages in a row, one is sent per period, and events that arrive meanwhile are joined.
+const RATE_LIMIT_PERIOD: Duration = Duration::from_secs(5);
+/// The most messages that can be sent in a row before the rate limit applies.
+const BURST_MAX: u32 = 5;
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// The longest delay that is accepted when a server asks for one.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
-/// The priority of a reminder.
-pub(super) const REMINDER: Priority = Priority::High;
+pub(super) const REMINDER_PRIORITY: Priority = Priority::High;
 
-/// An event that waits to be sent. `question` is the id of the question that the event opened, if any.
+/// An event that waits to be sent. `question` is set if the event reports a new question, and holds that question's id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct QueuedEvent {
     pub(super) event: EventId,
@@ -38,7 +40,7 @@ pub(super) struct Batch {
     /// The channel's cursor once this message is delivered; the message id is derived from it.
     pub(super) end: Cursor,
     pub(super) events: Vec<EventId>,
-    /// The ids of the questions that the message reminds of.
+    /// The ids of the questions for which this message is a reminder.
     pub(super) reminders: Vec<String>,
 }
 
@@ -47,49 +49,50 @@ pub(super) struct SendContext<'a> {
     /// Monotonic time since the delivery loop started.
     pub(super) elapsed: Duration,
     pub(super) now: Millis,
-    /// The lowest priority that may be sent now.
+    /// The lowest priority that is allowed now. It is higher during quiet hours.
     pub(super) min_priority: Priority,
     /// The most events that fit into one message.
-    pub(super) joined_max: usize,
-    /// How long a delivered question may stay open before its reminder is sent. 0 turns reminders off.
+    pub(super) events_per_message_max: usize,
+    /// How long a delivered question stays open before its reminder is sent. 0 turns reminders off.
     pub(super) remind_after_ms: u64,
-    /// The open questions that concern the channel, and when each was asked; oldest first.
-    pub(super) open: &'a [(Millis, String)],
+    /// The time of asking and the id of each open question that this channel reports; oldest first.
+    pub(super) open_questions: &'a [(Millis, String)],
 }
 
 impl SendContext<'_> {
     fn is_open(&self, question: &str) -> bool {
-        self.open.iter().any(|(_, id)| id == question)
+        self.open_questions.iter().any(|(_, id)| id == question)
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Outbox {
     /// Everything up to here is delivered.
-    done: Cursor,
-    /// Where the message that is being sent ends.
-    sending: Option<Cursor>,
-    /// Every event up to here is in `waiting`, is done, or does not concern the channel.
-    scanned: EventId,
-    waiting: VecDeque<QueuedEvent>,
+    delivered_until: Cursor,
+    /// The [`Batch::end`] of the message that is being sent.
+    sending_until: Option<Cursor>,
+    /// The event log has been read up to here. Each event that was read is in `queue`, is delivered, or is not for this channel.
+    read_until: EventId,
+    queue: VecDeque<QueuedEvent>,
     /// The number of failed attempts in a row.
     failures: u32,
     /// The earliest time for the next attempt, on the scale of [`SendContext::elapsed`].
     retry_at: Duration,
-    /// The time from which [`BURST`] messages in a row may be sent again.
+    /// The time from which [`BURST_MAX`] messages in a row may be sent again.
     burst_restored_at: Duration,
-    /// When each open question was delivered. Its reminder counts from then, so a question that quiet hours delayed is not followed by
-    /// its reminder at once.
+    /// When each open question was delivered. The delay before its reminder counts from this time. Otherwise a question that was
+    /// held back during quiet hours would be followed by its reminder at once.
     delivered_at: BTreeMap<String, Millis>,
 }
 
 impl Outbox {
+    /// Continues from `progress`, the channel's cursors as the cluster has stored them.
     pub(super) fn new(progress: &Progress) -> Self {
         Self {
-            done: progress.done,
-            sending: progress.sending,
-            scanned: progress.done.event,
-            waiting: VecDeque::new(),
+            delivered_until: progress.done,
+            sending_until: progress.sending,
+            read_until: progress.done.event,
+            queue: VecDeque::new(),
             failures: 0,
             retry_at: Duration::ZERO,
             burst_restored_at: Duration::ZERO,
@@ -97,123 +100,140 @@ impl Outbox {
         }
     }
 
-    pub(super) const fn done(&self) -> Cursor {
-        self.done
+    pub(super) const fn delivered_until(&self) -> Cursor {
+        self.delivered_until
     }
 
     pub(super) fn queued_count(&self) -> usize {
-        self.waiting.len()
+        self.queue.len()
     }
 
-    /// Returns the event after which the log is to be read next, or `None` while the queue is full.
+    /// Returns the event after which the event log is to be read next, or `None` while the queue is full.
     pub(super) fn read_position(&self) -> Option<EventId> {
-        (self.waiting.len() < WAITING_MAX).then_some(self.scanned)
+        (self.queue.len() < QUEUED_MAX).then_some(self.read_until)
     }
 
-    /// Queues the events that concern the channel, after the log has been read up to `scanned`.
-    pub(super) fn extend(&mut self, scanned: EventId, wanted: impl IntoIterator<Item = QueuedEvent>) {
-        self.waiting.extend(wanted);
-        self.scanned = scanned;
+    /// Queues `events`, which are for this channel, and records that the event log has been read up to `read_until`.
+    pub(super) fn extend(&mut self, read_until: EventId, events: impl IntoIterator<Item = QueuedEvent>) {
+        self.queue.extend(events);
+        self.read_until = read_until;
     }
 
-    /// Returns the cursor to which the channel can skip without sending anything, or `None` if it has something to send.
+    /// Returns a cursor past all events that were read, if none of them remains to be sent. Otherwise returns `None`.
+    ///
+    /// The event log keeps all events that a channel's cursor has not passed. The caller therefore moves the cursor of an idle
+    /// channel forward with [`Self::skip_to`], so that old events can be deleted.
     pub(super) fn skip_target(&self) -> Option<Cursor> {
-        let is_idle = self.waiting.is_empty() && self.sending.is_none();
-        is_idle.then_some(Cursor { event: self.scanned, ..self.done })
+        let is_idle = self.queue.is_empty() && self.sending_until.is_none();
+        is_idle.then_some(Cursor { event: self.read_until, ..self.delivered_until })
     }
 
     pub(super) fn skip_to(&mut self, cursor: Cursor) {
-        self.done = cursor;
+        self.delivered_until = cursor;
     }
 
-    /// Returns the batch to send now, if any. The same batch is returned until [`Self::delivered`] is called.
-    pub(super) fn next(&mut self, context: &SendContext<'_>) -> Option<Batch> {
+    /// Returns the batch to send now, if any. The same batch is returned until [`Self::record_delivery`] is called.
+    pub(super) fn next_batch(&mut self, context: &SendContext<'_>) -> Option<Batch> {
         if context.elapsed < self.retry_at {
             return None;
         }
-        let end = self.sending.or_else(|| self.next_end(context)).filter(|end| end.event <= self.scanned)?;
-        let events = self.waiting.iter().map(|waiting| waiting.event).take_while(|event| *event <= end.event);
-        let reminded = context
-            .open
-            .iter()
-            .filter(|(asked, _)| (self.done.reminded.plus(1)..=end.reminded).contains(asked));
-        let batch =
-            Batch { end, events: events.collect(), reminders: reminded.map(|(_, id)| id.clone()).collect() };
-        // During quiet hours only a high enough priority is sent. The order is kept, so such an event also releases all events before it.
-        let may_send = self.waiting.iter().any(|waiting| waiting.priority >= context.min_priority)
-            || (batch.events.is_empty() && REMINDER >= context.min_priority);
-        may_send.then(|| {
-            self.sending = Some(end);
+        // If `sending_until` comes from the stored progress, the message waits until all of its events have been read again.
+        let end = self
+            .sending_until
+            .or_else(|| self.next_batch_end(context))
+            .filter(|end| end.event <= self.read_until)?;
+        let events = self.queue.iter().map(|queued| queued.event).take_while(|event| *event <= end.event);
+        let questions_to_remind = context.open_questions.iter().filter(|(asked_at, _)| {
+            (self.delivered_until.reminded.plus(1)..=end.reminded).contains(asked_at)
+        });
+        let batch = Batch {
+            end,
+            events: events.collect(),
+            reminders: questions_to_remind.map(|(_, id)| id.clone()).collect(),
+        };
+        // During quiet hours nothing is sent until an event with a high enough priority is queued. The events before that one are
+        // then sent too, to keep the order.
+        let is_allowed_now = self.queue.iter().any(|queued| queued.priority >= context.min_priority)
+            || (batch.events.is_empty() && REMINDER_PRIORITY >= context.min_priority);
+        is_allowed_now.then(|| {
+            self.sending_until = Some(end);
             batch
         })
     }
 
-    /// Decides where the next message ends, or returns `None` if no message is due.
-    fn next_end(&self, context: &SendContext<'_>) -> Option<Cursor> {
-        let is_rate_limited = self.burst_restored_at.saturating_sub(context.elapsed) > PERIOD * (BURST - 1);
-        if self.waiting.is_empty() {
+    /// Chooses the [`Batch::end`] of the next message, or returns `None` if no message is due.
+    fn next_batch_end(&self, context: &SendContext<'_>) -> Option<Cursor> {
+        // Each delivery moves `burst_restored_at` one period later, so this is true when the burst is used up.
+        let is_rate_limited =
+            self.burst_restored_at.saturating_sub(context.elapsed) > RATE_LIMIT_PERIOD * (BURST_MAX - 1);
+        if self.queue.is_empty() {
             return self
-                .next_reminder(context)
+                .next_reminded_time(context)
                 .filter(|_| !is_rate_limited)
-                .map(|reminded| Cursor { reminded, ..self.done });
+                .map(|reminded| Cursor { reminded, ..self.delivered_until });
         }
         let has_open_question =
-            |waiting: &QueuedEvent| waiting.question.as_ref().is_some_and(|id| context.is_open(id));
-        let questions = self
-            .waiting
+            |queued: &QueuedEvent| queued.question.as_ref().is_some_and(|id| context.is_open(id));
+        let question_count = self
+            .queue
             .iter()
-            .filter(|waiting| has_open_question(waiting))
+            .filter(|queued| has_open_question(queued))
             .take(SEPARATE_QUESTIONS_MAX + 1)
             .count();
-        let sends_separately = (1..=SEPARATE_QUESTIONS_MAX).contains(&questions);
-        if is_rate_limited && !sends_separately {
+        let sends_questions_separately = (1..=SEPARATE_QUESTIONS_MAX).contains(&question_count);
+        // While open questions are sent separately, the rate limit does not apply.
+        if is_rate_limited && !sends_questions_separately {
             return None;
         }
         let joined = self
-            .waiting
+            .queue
             .iter()
-            .take(context.joined_max)
-            .take_while(|waiting| !(sends_separately && has_open_question(waiting)));
-        let last = joined.last().or_else(|| self.waiting.front())?;
-        Some(Cursor { event: last.event, ..self.done })
+            .take(context.events_per_message_max)
+            .take_while(|queued| !(sends_questions_separately && has_open_question(queued)));
+        // `joined` is empty if the queue begins with an open question, which is then sent alone.
+        let last = joined.last().or_else(|| self.queue.front())?;
+        Some(Cursor { event: last.event, ..self.delivered_until })
     }
 
-    /// Returns when the last question of the next reminder was asked. If many reminders are due, they are joined.
-    fn next_reminder(&self, context: &SendContext<'_>) -> Option<Millis> {
-        let is_due = |(asked, id): &&(Millis, String)| {
-            let delivered_at = self.delivered_at.get(id).unwrap_or(asked);
+    /// Returns the value that the cursor's `reminded` will have after the next reminder, or `None` if no reminder is due. A
+    /// message is about one question, unless more than [`SEPARATE_QUESTIONS_MAX`] are due for a reminder.
+    fn next_reminded_time(&self, context: &SendContext<'_>) -> Option<Millis> {
+        let is_due = |(asked_at, id): &&(Millis, String)| {
+            let delivered_at = self.delivered_at.get(id).unwrap_or(asked_at);
             context.remind_after_ms != 0 && context.now.since(*delivered_at) >= context.remind_after_ms
         };
-        let not_reminded = context.open.iter().filter(|(asked, _)| *asked > self.done.reminded);
-        let due: Vec<_> = not_reminded.take_while(is_due).take(context.joined_max).collect();
+        let not_reminded =
+            context.open_questions.iter().filter(|(asked_at, _)| *asked_at > self.delivered_until.reminded);
+        let due: Vec<_> = not_reminded.take_while(is_due).take(context.events_per_message_max).collect();
         let last = if due.len() > SEPARATE_QUESTIONS_MAX { due.last() } else { due.first() };
-        last.map(|(asked, _)| *asked)
+        last.map(|(asked_at, _)| *asked_at)
     }
 
-    /// Records that the batch from [`Self::next`] was delivered.
-    pub(super) fn delivered(&mut self, context: &SendContext<'_>) {
-        let Some(end) = self.sending.take() else { return };
-        let count = self.waiting.partition_point(|waiting| waiting.event <= end.event);
+    /// Records that the batch from [`Self::next_batch`] was delivered.
+    pub(super) fn record_delivery(&mut self, context: &SendContext<'_>) {
+        let Some(end) = self.sending_until.take() else { return };
+        let count = self.queue.partition_point(|queued| queued.event <= end.event);
         self.delivered_at
-            .extend(self.waiting.drain(..count).filter_map(|waiting| Some((waiting.question?, context.now))));
+            .extend(self.queue.drain(..count).filter_map(|queued| Some((queued.question?, context.now))));
         self.delivered_at.retain(|id, _| context.is_open(id));
-        (self.done, self.failures) = (end, 0);
-        self.burst_restored_at =
-            (self.burst_restored_at.max(context.elapsed) + PERIOD).min(context.elapsed + PERIOD * BURST);
+        (self.delivered_until, self.failures) = (end, 0);
+        self.burst_restored_at = (self.burst_restored_at.max(context.elapsed) + RATE_LIMIT_PERIOD)
+            .min(context.elapsed + RATE_LIMIT_PERIOD * BURST_MAX);
     }
 
-    pub(super) fn failed(&mut self, elapsed: Duration, retry_after: Duration) {
+    pub(super) fn record_failure(&mut self, elapsed: Duration, retry_after: Duration) {
         self.retry_at = elapsed + backoff(self.failures, retry_after);
         self.failures = self.failures.saturating_add(1);
     }
 }
 
-/// Returns the wait after a failed attempt, given the number of earlier failures in a row and the delay that the server asked for.
+/// Returns the wait after a failed attempt, given the number of earlier failures in a row and the delay that the server asked
+/// for.
 pub(super) fn backoff(failures: u32, retry_after: Duration) -> Duration {
     Duration::from_secs(1 << failures.min(16)).min(BACKOFF_MAX).max(retry_after.min(RETRY_AFTER_MAX))
 }
 
-/// Whether `minute`, counted from midnight, is within the quiet hours. They may span midnight.
+/// Whether `minute`, counted from midnight, is within the quiet hours. They can span midnight.
 pub(super) const fn is_quiet(hours: QuietHours, minute: u32) -> bool {
     if hours.from < hours.until {
         hours.from <= minute && minute < hours.until
@@ -226,17 +246,18 @@ pub(super) const fn is_quiet(hours: QuietHours, minute: u32) -> bool {
 mod tests {
     use super::*;
 
-    fn id(index: u64) -> EventId {
+    fn event_id(index: u64) -> EventId {
         EventId { incarnation: 1, index, ordinal: 0 }
     }
 
     /// Queues an event for each index. Each has a question whose id is that index.
     fn enqueue(outbox: &mut Outbox, indexes: std::ops::RangeInclusive<u64>, priority: Priority) {
-        let waiting = |index| QueuedEvent { event: id(index), priority, question: Some(index.to_string()) };
-        outbox.extend(id(*indexes.end()), indexes.map(waiting));
+        let to_event =
+            |index| QueuedEvent { event: event_id(index), priority, question: Some(index.to_string()) };
+        outbox.extend(event_id(*indexes.end()), indexes.map(to_event));
     }
 
-    fn open(indexes: impl IntoIterator<Item = u64>) -> Vec<(Millis, String)> {
+    fn open_questions(indexes: impl IntoIterator<Item = u64>) -> Vec<(Millis, String)> {
         indexes.into_iter().map(|index| (Millis(index), index.to_string())).collect()
     }
 
@@ -245,81 +266,88 @@ mod tests {
             elapsed: Duration::from_secs(seconds),
             now: Millis(seconds * 1000),
             min_priority: Priority::Min,
-            joined_max: 30,
+            events_per_message_max: 30,
             remind_after_ms: 900_000,
-            open,
+            open_questions: open,
         }
     }
 
     /// Delivers every message that is due, and returns the number of events or reminders in each.
-    fn drain(outbox: &mut Outbox, context: &SendContext<'_>) -> Vec<usize> {
+    fn deliver_all(outbox: &mut Outbox, context: &SendContext<'_>) -> Vec<usize> {
         std::iter::from_fn(|| {
-            let batch = outbox.next(context)?;
-            outbox.delivered(context);
+            let batch = outbox.next_batch(context)?;
+            outbox.record_delivery(context);
             Some(batch.events.len() + batch.reminders.len())
         })
         .collect()
     }
 
-    fn empty() -> Outbox {
+    fn empty_outbox() -> Outbox {
         Outbox::new(&Progress::default())
     }
 
     #[test]
-    fn events_are_joined_around_open_questions_unless_those_are_many() {
-        for (open, sizes) in [(open([3, 4]), vec![2, 1, 1, 30, 6]), (open(1..=11), vec![30, 10])] {
-            let mut outbox = empty();
+    fn events_are_joined_but_open_questions_are_sent_separately_unless_there_are_many() {
+        for (open, sizes) in
+            [(open_questions([3, 4]), vec![2, 1, 1, 30, 6]), (open_questions(1..=11), vec![30, 10])]
+        {
+            let mut outbox = empty_outbox();
             enqueue(&mut outbox, 1..=40, Priority::Default);
-            assert_eq!(drain(&mut outbox, &context_at(0, &open)), sizes);
+            assert_eq!(deliver_all(&mut outbox, &context_at(0, &open)), sizes);
         }
     }
 
     #[test]
-    fn a_stream_of_events_is_paced_but_a_question_does_not_wait() {
-        let mut outbox = empty();
+    fn events_are_rate_limited_but_questions_are_not() {
+        let mut outbox = empty_outbox();
         let sent: Vec<_> = (1..=8)
             .flat_map(|index| {
                 enqueue(&mut outbox, index..=index, Priority::Default);
-                drain(&mut outbox, &context_at(0, &[]))
+                deliver_all(&mut outbox, &context_at(0, &[]))
             })
             .collect();
         assert_eq!(sent, [1; 5]);
-        assert_eq!(drain(&mut outbox, &context_at(5, &[])), [3]);
+        assert_eq!(deliver_all(&mut outbox, &context_at(5, &[])), [3]);
         enqueue(&mut outbox, 9..=10, Priority::Default);
-        assert_eq!(drain(&mut outbox, &context_at(5, &open([10]))), [1, 1]);
+        assert_eq!(deliver_all(&mut outbox, &context_at(5, &open_questions([10]))), [1, 1]);
     }
 
     #[test]
-    fn a_message_stays_the_same_through_a_day_of_failures_and_a_new_leader() {
-        let mut outbox = empty();
+    fn a_message_stays_the_same_through_a_day_of_failures_and_a_change_of_leader() {
+        let mut outbox = empty_outbox();
         enqueue(&mut outbox, 1..=2, Priority::Default);
-        let first = outbox.next(&context_at(0, &[])).unwrap();
+        let first = outbox.next_batch(&context_at(0, &[])).unwrap();
         enqueue(&mut outbox, 3..=9, Priority::Default);
         let mut attempts = 0;
         for second in 0..86_400 {
-            if let Some(batch) = outbox.next(&context_at(second, &[])) {
+            if let Some(batch) = outbox.next_batch(&context_at(second, &[])) {
                 assert_eq!(batch, first);
-                outbox.failed(Duration::from_secs(second), Duration::ZERO);
+                outbox.record_failure(Duration::from_secs(second), Duration::ZERO);
                 attempts += 1;
             }
         }
         assert!((288..300).contains(&attempts), "{attempts}");
+        // Only the Raft leader sends notifications. A new leader builds its outbox from the stored progress.
         let mut successor = Outbox::new(&Progress { sending: Some(first.end), ..Progress::default() });
         enqueue(&mut successor, 1..=1, Priority::Default);
-        assert_eq!(successor.next(&context_at(0, &[])), None, "it has not read all of it yet");
+        assert_eq!(
+            successor.next_batch(&context_at(0, &[])),
+            None,
+            "event 2 of the batch has not been read yet"
+        );
         enqueue(&mut successor, 2..=9, Priority::Default);
-        assert_eq!(successor.next(&context_at(0, &[])), Some(first));
-        assert_eq!(drain(&mut successor, &context_at(0, &[])), [2, 7]);
+        assert_eq!(successor.next_batch(&context_at(0, &[])), Some(first));
+        assert_eq!(deliver_all(&mut successor, &context_at(0, &[])), [2, 7]);
     }
 
     #[test]
-    fn quiet_hours_hold_all_until_something_urgent_comes() {
+    fn quiet_hours_delay_all_events_until_an_urgent_one_arrives() {
         let (mut outbox, night) =
-            (empty(), SendContext { min_priority: Priority::Urgent, ..context_at(0, &[]) });
+            (empty_outbox(), SendContext { min_priority: Priority::Urgent, ..context_at(0, &[]) });
         enqueue(&mut outbox, 1..=3, Priority::High);
-        assert_eq!(outbox.next(&night), None);
+        assert_eq!(outbox.next_batch(&night), None);
         enqueue(&mut outbox, 4..=4, Priority::Urgent);
-        assert_eq!(drain(&mut outbox, &night), [4]);
+        assert_eq!(deliver_all(&mut outbox, &night), [4]);
         let hours = QuietHours { from: 22 * 60, until: 7 * 60 };
         assert_eq!(
             [1319, 1320, 0, 419, 420].map(|minute| is_quiet(hours, minute)),
@@ -333,17 +361,17 @@ mod tests {
 
     #[test]
     fn a_question_gets_one_reminder_timed_from_its_delivery() {
-        let (mut outbox, open) = (empty(), open([1, 2]));
+        let (mut outbox, open) = (empty_outbox(), open_questions([1, 2]));
         enqueue(&mut outbox, 1..=2, Priority::High);
-        assert_eq!(drain(&mut outbox, &context_at(5000, &open)), [1, 1]);
-        assert_eq!(outbox.next(&context_at(5899, &open)), None);
+        assert_eq!(deliver_all(&mut outbox, &context_at(5000, &open)), [1, 1]);
+        assert_eq!(outbox.next_batch(&context_at(5899, &open)), None);
         assert_eq!(
-            outbox.next(&SendContext { min_priority: Priority::Urgent, ..context_at(5900, &open) }),
+            outbox.next_batch(&SendContext { min_priority: Priority::Urgent, ..context_at(5900, &open) }),
             None
         );
-        assert_eq!(outbox.next(&context_at(5900, &open[1..])).unwrap().reminders, ["2"]);
-        outbox.delivered(&context_at(5900, &open[1..]));
-        assert_eq!(outbox.next(&context_at(99_999, &open[1..])), None);
+        assert_eq!(outbox.next_batch(&context_at(5900, &open[1..])).unwrap().reminders, ["2"]);
+        outbox.record_delivery(&context_at(5900, &open[1..]));
+        assert_eq!(outbox.next_batch(&context_at(99_999, &open[1..])), None);
     }
 
     #[test]

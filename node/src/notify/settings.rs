@@ -1,5 +1,8 @@
-//! Validates a request to add a notification channel (a person's destination for notifications), and fills in the defaults. URLs and
-//! tokens are secrets, so no error quotes them. A message about a coding agent's question can have *buttons* or links that answer it.
+//! Validates a request to add a notification channel (a person's destination for notifications), and fills in the defaults. URLs
+//! and access tokens are secrets, so no error quotes them.
+//!
+//! A notification about a coding agent's question can offer two ways to answer: buttons in the notification itself, and a link
+//! to a web page. The setting `buttons_ms` says for how long both work. If it is 0, notifications have neither.
 
 use stratavore_model::channel::{Destination, Disclosure, Preferences, Priority, QuietHours, Service};
 use stratavore_model::{DAY_MS, Rejected, SecretBytes};
@@ -15,12 +18,12 @@ use crate::time_zone;
 
 const NAME_BYTES_MAX: usize = 32;
 const FIELD_BYTES_MAX: usize = 1024;
-/// The most event patterns, and the most projects, that a channel may name.
+/// The maximum length of a channel's list of events, and of its list of projects.
 pub(crate) const LIST_MAX: usize = 32;
 const PATTERN_BYTES_MAX: usize = 128;
-/// How long a question may stay unanswered before a reminder is sent, unless the request says otherwise.
+/// How long an unanswered question waits before a reminder is sent, unless the request says otherwise.
 const REMIND_AFTER_MS: u64 = 15 * 60 * 1000;
-/// The limit on `buttons_ms`, the time for which a message's buttons and links work. With 0, messages have none.
+/// The upper limit of `buttons_ms`.
 const BUTTONS_MS_MAX: u64 = 7 * DAY_MS;
 
 /// The validated settings of a channel.
@@ -29,43 +32,51 @@ pub(crate) struct Settings {
     pub(crate) name: String,
     pub(crate) destination: Destination,
     pub(crate) preferences: Preferences,
-    /// Hints for the user about settings that were limited or will have no effect.
+    /// Notes that tell the user which settings were restricted or will have no effect.
     pub(crate) notes: Vec<String>,
 }
 
 impl Settings {
-    /// Validates a request. `has_links` says whether `web.url` is configured, without which messages cannot link to an answer page.
-    pub(crate) fn of(request: &AddChannelRequest, has_links: bool) -> Result<Self, Rejected> {
+    /// Validates a request. `has_web_url` says whether the nodes have the setting `web.url`. Without it, a notification cannot
+    /// link to the page on which a question is answered.
+    pub(crate) fn from_request(request: &AddChannelRequest, has_web_url: bool) -> Result<Self, Rejected> {
         let service = parse_choice("service", &request.service, None, Service::from_word, Service::WORDS)?;
         let name = if request.name.is_empty() { service.as_str() } else { &request.name };
         if name.len() > NAME_BYTES_MAX
             || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
             let message =
-                format!("a channel name may have up to {NAME_BYTES_MAX} letters, digits and hyphens");
+                format!("a channel name can have up to {NAME_BYTES_MAX} letters, digits and hyphens");
             return Err(Rejected::bad_argument("name", message, "for example phone"));
         }
-        let destination = destination(service, request)?;
-        let (mut preferences, mut notes) = (preferences(request)?, Vec::new());
+        let destination = parse_destination(service, request)?;
+        let (mut preferences, mut notes) = (parse_preferences(request)?, Vec::new());
+        // The ntfy service publishes to a named topic. Without an access token, anyone who guesses the name can read the topic.
         if service == Service::Ntfy && ntfy::is_guessable(&destination) {
             preferences.buttons_ms = 0;
-            // `text` says how much a message may reveal. An explicit choice is respected.
+            // `text` says how much a notification is allowed to reveal. Lower it only if the request did not set it.
             if request.text.is_empty() {
                 preferences.text = Disclosure::Names;
             }
             notes.push(format!(
-                "strangers may guess this topic, so it gets no buttons, and by default shows only names; \
-                 to lift this, use an access token, or a random topic of {} characters",
+                "strangers may guess this topic, so its notifications have no buttons, and by default show only the names \
+                 of projects, sessions, hosts and tools; to remove these restrictions, use an access token, or a random \
+                 topic name of at least {} characters",
                 ntfy::SECRET_TOPIC_MIN
             ));
         }
+        // A webhook's payload has no fields for buttons or links.
         if service == Service::Webhook {
             preferences.buttons_ms = 0;
         }
+        // Slack and e-mail notifications never have buttons. The others have buttons only if they show the question's text, which
+        // requires `Disclosure::Full`. Without buttons, the person needs a link to answer.
         let needs_links =
             matches!(service, Service::Slack | Service::Email) || preferences.text != Disclosure::Full;
-        if preferences.buttons_ms != 0 && needs_links && !has_links {
-            notes.push("its messages cannot be answered by a link until the nodes have `web.url`".into());
+        if preferences.buttons_ms != 0 && needs_links && !has_web_url {
+            notes.push(
+                "notifications will have no link for answering until `web.url` is set on the nodes".into(),
+            );
         }
         Ok(Self { name: name.into(), destination, preferences, notes })
     }
@@ -80,16 +91,16 @@ fn parse_choice<T>(
     choices: &[&str],
 ) -> Result<T, Rejected> {
     (if text.is_empty() { default } else { parse(text) }).ok_or_else(|| {
-        let message = format!("{field} cannot be {:?}", super::text::cut(text, 40));
+        let message = format!("{field} cannot be {:?}", super::text::truncate_with_ellipsis(text, 40));
         Rejected::bad_argument(field, message, format!("use one of {}", choices.join(", ")))
     })
 }
 
-pub(crate) fn priority(field: &str, text: &str, default: Priority) -> Result<Priority, Rejected> {
+pub(crate) fn parse_priority(field: &str, text: &str, default: Priority) -> Result<Priority, Rejected> {
     parse_choice(field, text, Some(default), Priority::from_word, Priority::WORDS)
 }
 
-fn destination(service: Service, request: &AddChannelRequest) -> Result<Destination, Rejected> {
+fn parse_destination(service: Service, request: &AddChannelRequest) -> Result<Destination, Rejected> {
     let AddChannelRequest { url, token, to, from, login, .. } = request;
     let is_mail = service == Service::Email;
     for (field, text, is_used) in [
@@ -101,31 +112,35 @@ fn destination(service: Service, request: &AddChannelRequest) -> Result<Destinat
     ] {
         if text.len() > FIELD_BYTES_MAX || text.contains(char::is_control) {
             let message = format!("{field} has more than {FIELD_BYTES_MAX} bytes, or a control character");
-            return Err(Rejected::bad_argument(field, message, "give it again"));
+            return Err(Rejected::bad_argument(
+                field,
+                message,
+                "give a shorter value without control characters",
+            ));
         }
         if !is_used && !text.is_empty() {
             return Err(Rejected::bad_argument(
                 field,
-                format!("{} has no {field}", service.as_str()),
+                format!("{} channels do not use the field `{field}`", service.as_str()),
                 "leave it out",
             ));
         }
     }
     let url = match service {
         Service::Email => parse_url(url, ["smtps", "smtp"])?,
-        Service::Telegram if url.is_empty() => parse_url(telegram::API, ["https", "http"])?,
+        Service::Telegram if url.is_empty() => parse_url(telegram::API_URL, ["https", "http"])?,
         _ => parse_url(url, ["https", "http"])?,
     };
     let from = if from.is_empty() && is_mail { to } else { from };
     let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
     let server = format!("{}{port}", url.host_str().unwrap_or_default());
-    // The form of the destination that lists and the audit log show. It contains no secret.
+    // How the destination is shown in lists of channels and in the audit log. This text contains no secret.
     let shown = match service {
-        Service::Webhook => webhook::check(token).map(|()| server)?,
-        Service::Ntfy => ntfy::check(&url, token).map(|()| server)?,
-        Service::Telegram => telegram::check(token, to).map(|()| format!("chat {to}"))?,
+        Service::Webhook => webhook::check_secret(token).map(|()| server)?,
+        Service::Ntfy => ntfy::check_url_and_token(&url, token).map(|()| server)?,
+        Service::Telegram => telegram::check_token_and_chat(token, to).map(|()| format!("chat {to}"))?,
         Service::Slack => server,
-        Service::Email => email::check(&url, request, from).map(|()| to.clone())?,
+        Service::Email => email::check_settings(&url, request, from).map(|()| to.clone())?,
     };
     Ok(Destination {
         service,
@@ -140,23 +155,24 @@ fn destination(service: Service, request: &AddChannelRequest) -> Result<Destinat
 
 fn parse_url(text: &str, schemes: [&str; 2]) -> Result<Url, Rejected> {
     let url = text.parse::<Url>().ok().filter(|url| schemes.contains(&url.scheme()));
-    let Some((host, url)) = url.and_then(|url| Some((address::host(&url)?, url))) else {
-        let next = format!("give one that begins with {}:// or {}://", schemes[0], schemes[1]);
-        return Err(Rejected::bad_argument("url", "the URL is missing or cannot be read", next));
+    let Some((host, url)) = url.and_then(|url| Some((address::parse_host(&url)?, url))) else {
+        let advice = format!("give a URL that begins with {}:// or {}://", schemes[0], schemes[1]);
+        return Err(Rejected::bad_argument("url", "the URL is missing or cannot be read", advice));
     };
-    address::check(&host).map_err(|why| {
+    // Forbidden addresses include link-local ones, multicast ones, and those of cloud metadata services.
+    address::refuse_forbidden_ip(&host).map_err(|reason| {
         Rejected::bad_argument(
             "url",
-            format!("nodes refuse to call that URL: {why}"),
+            format!("nodes refuse to call that URL: {reason}"),
             "use another address of the server",
         )
     })?;
     Ok(url)
 }
 
-fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
+fn parse_preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
     if request.events.len().max(request.projects.len()) > LIST_MAX {
-        let message = format!("a channel names at most {LIST_MAX} events and {LIST_MAX} projects");
+        let message = format!("a channel can select at most {LIST_MAX} events and {LIST_MAX} projects");
         return Err(Rejected::bad_argument("events", message, "use patterns such as 'budget.*'"));
     }
     // An event is selected by the name of a group, such as `questions`, or by a pattern of event types.
@@ -164,9 +180,10 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
         Group::is_name(event) || (event.len() <= PATTERN_BYTES_MAX && pattern::can_match(event))
     };
     if let Some(unknown) = request.events.iter().find(|event| !is_known(event)) {
-        let message = format!("there is no event {:?}", super::text::cut(unknown, 80));
-        let next = "use questions, ends, failures, moves, alerts, or types such as budget.warned or 'host.*'";
-        return Err(Rejected::bad_argument("events", message, next));
+        let message = format!("there is no event {:?}", super::text::truncate_with_ellipsis(unknown, 80));
+        let advice =
+            "use questions, ends, failures, moves, alerts, or types such as budget.warned or 'host.*'";
+        return Err(Rejected::bad_argument("events", message, advice));
     }
     let buttons_ms = request.buttons_ms.unwrap_or(DAY_MS);
     if buttons_ms > BUTTONS_MS_MAX {
@@ -184,7 +201,7 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
             .iter()
             .map(|name| id::parse("projects", name))
             .collect::<Result<_, _>>()?,
-        // Whether to notify also about runners that other people have started.
+        // Whether to notify also about work that other people have started.
         everybody: request.everybody,
         text: parse_choice(
             "text",
@@ -193,10 +210,12 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
             Disclosure::from_word,
             Disclosure::WORDS,
         )?,
-        min_priority: priority("min_priority", &request.min_priority, Priority::Min)?,
-        quiet: (!request.quiet_hours.is_empty()).then(|| quiet_hours(&request.quiet_hours)).transpose()?,
+        min_priority: parse_priority("min_priority", &request.min_priority, Priority::Min)?,
+        quiet: (!request.quiet_hours.is_empty())
+            .then(|| parse_quiet_hours(&request.quiet_hours))
+            .transpose()?,
         // The lowest priority that is sent during quiet hours.
-        wake_priority: priority("wake_priority", &request.wake_priority, Priority::Urgent)?,
+        wake_priority: parse_priority("wake_priority", &request.wake_priority, Priority::Urgent)?,
         time_zone: time_zone::canonical_name(&request.time_zone)?,
         remind_after_ms: request.remind_after_ms.unwrap_or(REMIND_AFTER_MS),
         buttons_ms,
@@ -204,7 +223,7 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
 }
 
 /// Parses a range such as `22:00-07:00` into minutes after midnight.
-fn quiet_hours(text: &str) -> Result<QuietHours, Rejected> {
+fn parse_quiet_hours(text: &str) -> Result<QuietHours, Rejected> {
     let minute_of_day = |time: &str| {
         let (hour, minute) = time.split_once(':')?;
         let (hour, minute): (u32, u32) = (hour.parse().ok()?, minute.parse().ok()?);
@@ -228,20 +247,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_local_url_is_refused_for_every_service_before_anything_is_called() {
+    fn a_link_local_url_is_refused_for_every_service_during_validation() {
         for service in Service::WORDS {
             let scheme = if *service == "email" { "smtp" } else { "http" };
             let url = format!("{scheme}://169.254.0.7/topic");
             let request = AddChannelRequest { service: (*service).into(), url, ..Default::default() };
-            assert!(Settings::of(&request, true).unwrap_err().message.contains("link-local"), "{service}");
+            assert!(
+                Settings::from_request(&request, true).unwrap_err().message.contains("link-local"),
+                "{service}"
+            );
         }
     }
 
     #[test]
     fn quiet_hours_are_two_times_of_day() {
-        assert_eq!(quiet_hours("7:30-24:00"), Ok(QuietHours { from: 450, until: 0 }));
+        assert_eq!(parse_quiet_hours("7:30-24:00"), Ok(QuietHours { from: 450, until: 0 }));
         for bad in ["22-7", "22:00", "25:00-01:00", "01:60-02:00", "00:00-24:00", "4294967295:00-01:00"] {
-            assert!(quiet_hours(bad).is_err(), "{bad}");
+            assert!(parse_quiet_hours(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,6 +1,9 @@
-//! A ticket is the signed token in a notification's button or link, with which a person answers a session's question. It names the
-//! notification channel, the question, the choice and an expiry time, and is signed with the channel's key. Tickets are not stored. A
-//! ticket works only once because a question can be answered only once, and it becomes invalid when the channel's key changes.
+//! A *ticket* is the signed string in a notification's button or link. With it, a person answers a question that a coding agent
+//! has asked. A *channel* is one person's way of being notified, such as a Telegram chat, and has its own signing key.
+//!
+//! A ticket names the channel, the question, the chosen answer and an expiry time, and is signed with the channel's key. Tickets
+//! are not stored. A ticket works only once, because a question can be answered only once. It also becomes invalid when the
+//! channel's key changes.
 
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use hmac::{Hmac, Mac};
@@ -8,11 +11,11 @@ use sha2::Sha256;
 use stratavore_model::Millis;
 
 /// The length of a channel's id in bytes. As text, the id is written in hex.
-pub(crate) const CHANNEL_BYTES: usize = 5;
+pub(crate) const CHANNEL_ID_BYTES: usize = 5;
 /// The signature is the HMAC, cut to this length.
 const SIGNATURE_BYTES: usize = 16;
-/// The longest encoded ticket, which is what a Telegram button can carry.
-const TEXT_BYTES_MAX: usize = 64;
+/// The maximum length of an encoded ticket. A Telegram button cannot carry more data than this.
+const ENCODED_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ticket {
@@ -20,39 +23,44 @@ pub(super) struct Ticket {
     pub(super) channel: String,
     /// The question's id.
     pub(super) question: String,
-    /// The number of the choice, counted from 1. `None` for a link, where the person chooses on the web page.
+    /// The position of the chosen answer among the question's choices, counted from 1. `None` for a link, where the person
+    /// chooses on the web page.
     pub(super) choice: Option<u8>,
     /// Rounded up to whole seconds when the ticket is signed.
     pub(super) expires: Millis,
 }
 
 /// Starts an HMAC-SHA256 over `data`.
-pub(super) fn mac(key: &[u8], data: &[u8]) -> Option<Hmac<Sha256>> {
+pub(super) fn hmac_sha256(key: &[u8], data: &[u8]) -> Option<Hmac<Sha256>> {
     Some(Hmac::<Sha256>::new_from_slice(key).ok()?.chain_update(data))
 }
 
 impl Ticket {
-    /// Encodes the ticket as base64url of: channel id, choice (0 for none), expiry in seconds, question id, signature. Returns `None`
-    /// if the channel's id is not hex, or the ticket does not fit the format or [`TEXT_BYTES_MAX`].
+    /// Signs the ticket, and encodes these parts as base64url: channel id, choice (0 for none), expiry in seconds, question id,
+    /// signature. Returns `None` if the channel's id is not hex, if the expiry does not fit in 32 bits, or if the result is
+    /// longer than [`ENCODED_BYTES_MAX`].
     pub(super) fn sign(&self, key: &[u8]) -> Option<String> {
         let mut bytes = HEXLOWER.decode(self.channel.as_bytes()).ok()?;
         bytes.push(self.choice.unwrap_or(0));
         bytes.extend(u32::try_from(self.expires.0.div_ceil(1000)).ok()?.to_be_bytes());
         bytes.extend(self.question.as_bytes());
-        let signature = mac(key, &bytes)?.finalize().into_bytes();
+        let signature = hmac_sha256(key, &bytes)?.finalize().into_bytes();
         bytes.extend(&signature[..SIGNATURE_BYTES]);
-        Some(BASE64URL_NOPAD.encode(&bytes)).filter(|text| text.len() <= TEXT_BYTES_MAX)
+        Some(BASE64URL_NOPAD.encode(&bytes)).filter(|text| text.len() <= ENCODED_BYTES_MAX)
     }
 
-    /// Decodes a ticket, if it is signed with the key of the channel that it names. `key_of` looks that key up by the
-    /// channel's id. The caller must check the expiry.
-    pub(super) fn verify<'a>(text: &str, key_of: impl FnOnce(&str) -> Option<&'a [u8]>) -> Option<Self> {
-        let text = Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?;
+    /// Decodes a ticket. Returns `None` unless the ticket is signed with the key of the channel that it names. `key_for_channel`
+    /// looks up a channel's key by the channel's id. The caller must check the expiry.
+    pub(super) fn verify<'a>(
+        text: &str,
+        key_for_channel: impl FnOnce(&str) -> Option<&'a [u8]>,
+    ) -> Option<Self> {
+        let text = Some(text).filter(|text| text.len() <= ENCODED_BYTES_MAX)?;
         let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
         let (signed, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
-        let (channel, rest) = signed.split_first_chunk::<CHANNEL_BYTES>()?;
+        let (channel, rest) = signed.split_first_chunk::<CHANNEL_ID_BYTES>()?;
         let channel = HEXLOWER.encode(channel);
-        mac(key_of(&channel)?, signed)?.verify_truncated_left(signature).ok()?;
+        hmac_sha256(key_for_channel(&channel)?, signed)?.verify_truncated_left(signature).ok()?;
         let (choice, rest) = rest.split_first()?;
         let (seconds, question) = rest.split_first_chunk()?;
         Some(Self {
@@ -69,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_verifies_only_unchanged_and_under_its_key() {
+    fn verification_accepts_only_an_unchanged_ticket_with_the_right_key() {
         let ticket = Ticket {
             channel: "00ff00ff00".into(),
             question: "0123456789abcdef".into(),
@@ -81,10 +89,11 @@ mod tests {
         assert_eq!(verify(&text, b"key"), Some(ticket));
         assert_eq!(verify(&text, b"other"), None);
         assert_eq!(Ticket::verify(&text, |_| None), None);
-        for at in 0..text.len() {
-            let other = if &text[at..=at] == "A" { "B" } else { "A" };
-            assert_eq!(verify(&format!("{}{other}{}", &text[..at], &text[at + 1..]), b"key"), None, "{at}");
-            assert_eq!(verify(&text[..at], b"key"), None, "{at}");
+        for index in 0..text.len() {
+            let replacement = if &text[index..=index] == "A" { "B" } else { "A" };
+            let altered = format!("{}{replacement}{}", &text[..index], &text[index + 1..]);
+            assert_eq!(verify(&altered, b"key"), None, "altered at {index}");
+            assert_eq!(verify(&text[..index], b"key"), None, "truncated at {index}");
         }
     }
 }

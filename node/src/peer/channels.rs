@@ -1,5 +1,8 @@
 //! A cache of gRPC channels to the API ports of other nodes. A channel connects on first use, and is replaced
 //! when its node's address changes.
+//!
+//! A *viewer* is a client that watches the terminal of a command on some host. If that host is connected to another node, this
+//! node forwards the viewer's stream to that node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,9 +18,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::grpc;
 use crate::peer::dial::Dialer;
 
-/// A client may view a runner's terminal through this node and a peer. The ping interval is short, so that this node
-/// notices an unresponsive peer before that client times out.
-const KEEPALIVE: Duration = Duration::from_secs(2);
+/// The interval between HTTP/2 pings. It is short, so that this node notices an unresponsive peer before a viewer times out.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why a node cannot be reached.
@@ -27,21 +29,23 @@ pub(crate) enum PeerError {
     Unknown(NodeId),
 }
 
-/// One channel and the address it leads to.
-struct AddressedChannel {
+/// The cached channels to one node, and the address that they connect to.
+struct NodeChannels {
     address: String,
+    /// The channel for ordinary calls.
     channel: Channel,
-    /// Extra connections for the long-lived streams of terminal viewers. Each stream holds a clone of the
-    /// `Arc`, so the reference count tells how full a connection is.
-    viewers: Vec<Arc<Channel>>,
+    /// Extra channels for the long-lived streams of viewers. Each stream holds a clone of the `Arc`, so the reference count tells
+    /// how many streams a channel carries.
+    viewer_channels: Vec<Arc<Channel>>,
 }
 
-/// One connection to the API port of each other node. Cheap to clone.
+/// The cache of channels to the other nodes. Clones share the cache, and are cheap.
 #[derive(Clone)]
 pub(crate) struct Channels {
     raft: Handle,
+    /// Opens the TLS connections to other nodes.
     dialer: Dialer,
-    by_node: Arc<Mutex<BTreeMap<NodeId, AddressedChannel>>>,
+    by_node: Arc<Mutex<BTreeMap<NodeId, NodeChannels>>>,
 }
 
 impl Channels {
@@ -50,7 +54,7 @@ impl Channels {
     }
 
     /// Returns a new, empty cache. It opens its own connections, for traffic that must not queue behind other data.
-    pub(crate) fn with_own_connections(self) -> Self {
+    pub(crate) fn into_separate_cache(self) -> Self {
         Self::new(self.raft, self.dialer)
     }
 
@@ -58,7 +62,7 @@ impl Channels {
     /// call.
     ///
     /// # Errors
-    /// No such node in the applied state.
+    /// Fails if this node's copy of the cluster state has no such node, or lists it as removed.
     pub(crate) fn channel(&self, node: NodeId) -> Result<Channel, PeerError> {
         let address = self.raft.read(|state| {
             state.node(node).filter(|node| !node.removed).map(|node| node.addresses.grpc.clone())
@@ -71,8 +75,8 @@ impl Channels {
         if let Some(cached) = by_node.get(&node).filter(|cached| cached.address == address) {
             return Ok(cached.channel.clone());
         }
-        let channel = self.connect(node, address.clone());
-        by_node.insert(node, AddressedChannel { address, channel: channel.clone(), viewers: Vec::new() });
+        let channel = self.new_lazy_channel(node, address.clone());
+        by_node.insert(node, NodeChannels { address, channel: channel.clone(), viewer_channels: Vec::new() });
         Ok(channel)
     }
 
@@ -81,35 +85,37 @@ impl Channels {
     /// would wait until another ended, which may take days.
     ///
     /// # Errors
-    /// As [`Self::channel`].
-    pub(crate) fn for_viewer(&self, node: NodeId) -> Result<Arc<Channel>, PeerError> {
+    /// Fails in the same cases as [`Self::channel`].
+    pub(crate) fn channel_for_viewer(&self, node: NodeId) -> Result<Arc<Channel>, PeerError> {
         // This creates the node's entry in the cache, or replaces an outdated one.
         self.channel(node)?;
         let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         let cached = by_node.get_mut(&node).ok_or(PeerError::Unknown(node))?;
-        if let Some(free) =
-            cached.viewers.iter().find(|channel| Arc::strong_count(channel) < grpc::STREAMS_MAX as usize)
+        if let Some(with_capacity) = cached
+            .viewer_channels
+            .iter()
+            .find(|channel| Arc::strong_count(channel) < grpc::STREAMS_MAX as usize)
         {
-            return Ok(Arc::clone(free));
+            return Ok(Arc::clone(with_capacity));
         }
-        let channel = Arc::new(self.connect(node, cached.address.clone()));
-        cached.viewers.push(Arc::clone(&channel));
+        let channel = Arc::new(self.new_lazy_channel(node, cached.address.clone()));
+        cached.viewer_channels.push(Arc::clone(&channel));
         Ok(channel)
     }
 
-    fn connect(&self, node: NodeId, address: String) -> Channel {
+    fn new_lazy_channel(&self, node: NodeId, address: String) -> Channel {
         let dialer = self.dialer.clone();
-        let service = tower::service_fn(move |_: Uri| {
+        let connector = tower::service_fn(move |_: Uri| {
             let (dialer, address) = (dialer.clone(), address.clone());
             async move { Ok::<_, io::Error>(TokioIo::new(dialer.dial(node, &address).await?)) }
         });
-        // The name is not resolved: the connector dials the node itself.
+        // This URL is a placeholder and is never resolved, because the connector dials `address`.
         Endpoint::from_static("http://node.invalid")
-            .http2_keep_alive_interval(KEEPALIVE)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(false)
             .initial_stream_window_size(window::STREAM_BYTES)
-            .initial_connection_window_size(window::of_connection(grpc::STREAMS_MAX))
-            .connect_with_connector_lazy(service)
+            .initial_connection_window_size(window::connection_bytes(grpc::STREAMS_MAX))
+            .connect_with_connector_lazy(connector)
     }
 }

@@ -1,6 +1,6 @@
-//! Advises this node's agents to connect to another node when this one has been out of contact with the Raft
-//! leader for a while (rule P17 in docs/protocol.md). The node keeps their connections open, and an agent
-//! moves only after another node has answered it.
+//! When this node has been out of contact with the Raft leader for a while, it advises the host agents that are connected to it
+//! to use another node (rule P17 in docs/protocol.md). A host agent is the daemon on a machine that runs commands for the
+//! cluster. This node keeps the connections open, and a host agent switches only after another node has answered it.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,13 +11,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::link::hub::Hub;
 
-/// Well below the three election timeouts after which a node counts as out of contact.
+/// How often the contact is checked. A node counts as out of contact after three election timeouts, so this interval adds little
+/// delay.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The task that watches the contact with the leader.
 pub(crate) struct LeaderContactWatch {
     pub(crate) raft: Handle,
-    /// The connections (*links*) of the agents that are connected to this node.
+    /// The connections (*links*) of the host agents that are connected to this node.
     pub(crate) hub: Hub,
 }
 
@@ -30,7 +31,8 @@ impl LeaderContactWatch {
                 () = stop.cancelled() => return Ok(()),
                 () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
-            let should_advise = self.hub.len() > 0 && self.raft.out_of_contact();
+            let has_links = self.hub.len() > 0;
+            let should_advise = has_links && self.raft.is_cut_off();
             if should_advise && !advised {
                 tracing::warn!("no contact with a leader: agents are advised to use another node");
                 let reason = "this node has lost touch with the rest of the cluster".to_owned();

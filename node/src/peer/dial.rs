@@ -1,6 +1,6 @@
-//! Opens TLS connections to other nodes. The peer must be exactly the intended node, and its key must be in
-//! the *registry*, the set of keys that the replicated state admits. Otherwise the connection is dropped before any
-//! application data is sent. A key is identified by `spki`, the hash of its SubjectPublicKeyInfo.
+//! Opens TLS connections to other nodes. The peer must be the intended node, and its public key must be in the *registry*, the
+//! cluster's replicated list of its members' keys. If either check fails, the connection is dropped before any application data
+//! is sent. A key is identified by `spki`, the hash of its SubjectPublicKeyInfo.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +16,7 @@ use stratavore_certs::Credentials;
 use stratavore_certs::tls::{self, KeyStatus, Refusal};
 use stratavore_model::{Actor, NodeId};
 use stratavore_raft::{Connector, Peer, Transport};
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -26,26 +26,26 @@ use tokio_rustls::rustls::ClientConfig;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::identity::admission::{self, Registry};
-use crate::identity::removal::Removal;
+use crate::identity::removal::RemovalDetector;
 
 /// The time limit for the TCP and TLS handshakes together. A peer at the same site answers in milliseconds,
 /// and an election must not wait for a dead one.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When a node has several candidate addresses, each is dialled this long after the previous one. A machine
-/// that is gone never answers, so waiting for the full timeout would delay elections.
-const HEAD_START: Duration = Duration::from_millis(200);
+/// When a node has several candidate addresses, each is dialled this long after the previous one, without waiting for that
+/// attempt to fail. A machine that is gone never answers, and waiting for its timeout would delay elections.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(200);
 
 /// Dials nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     /// This node's current key and certificate.
-    own: watch::Receiver<Arc<Credentials>>,
+    credentials: watch::Receiver<Arc<Credentials>>,
     registry: Arc<Registry>,
     dial_errors: Arc<DialErrors>,
     dial_results: Arc<Mutex<DialResults>>,
-    /// Collects the peers that say that this node was removed from the cluster.
-    removal: Removal,
+    /// Records which peers have reported that this node was removed from the cluster.
+    removal_reports: RemovalDetector,
 }
 
 /// The results of dialling nodes for Raft.
@@ -53,58 +53,65 @@ pub(crate) struct Dialer {
 struct DialResults {
     /// The nodes whose latest dial has not succeeded.
     unreached_nodes: BTreeSet<NodeId>,
-    /// Nodes found at an address other than the one that the cluster has.
-    found: BTreeMap<NodeId, String>,
+    /// The address at which this node last saw each peer: either the peer has announced the address, or it has answered there. It
+    /// can differ from the peer's address in the replicated state.
+    last_seen_addresses: BTreeMap<NodeId, String>,
 }
 
 impl Dialer {
-    /// A peer that reports this node's key as removed is recorded in `removal`.
+    /// When a peer reports that this node was removed from the cluster, that is recorded in `removal_reports`.
     pub(crate) fn new(
-        own: watch::Receiver<Arc<Credentials>>,
+        credentials: watch::Receiver<Arc<Credentials>>,
         registry: Arc<Registry>,
-        removal: Removal,
+        removal_reports: RemovalDetector,
     ) -> Self {
-        Self { own, registry, dial_errors: Arc::default(), dial_results: Arc::default(), removal }
+        Self {
+            credentials,
+            registry,
+            dial_errors: Arc::default(),
+            dial_results: Arc::default(),
+            removal_reports,
+        }
     }
 
     /// Connects to `address` and checks that `node` answers there.
     ///
     /// # Errors
-    /// Nothing answers, another node answers, or its key is not registered.
+    /// Fails if nothing answers, if another node answers, or if the peer's key is not registered.
     pub(crate) async fn dial(&self, node: NodeId, address: &str) -> io::Result<PeerStream> {
         let dialled = match tokio::time::timeout(DIAL_TIMEOUT, self.connect(node, address)).await {
             Ok(dialled) => dialled,
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")),
         };
-        self.dial_errors.log_change(node, address, dialled.as_ref().err());
-        let stream = dialled.inspect_err(|error| record_revocation(error, &self.removal, node))?;
-        Ok(PeerStream { stream, removal: self.removal.clone(), peer: node })
+        self.dial_errors.log_if_changed(node, address, dialled.as_ref().err());
+        let stream = dialled.inspect_err(|error| record_revocation(error, &self.removal_reports, node))?;
+        Ok(PeerStream { stream, removal_reports: self.removal_reports.clone(), peer: node })
     }
 
     async fn connect(&self, node: NodeId, address: &str) -> io::Result<TlsStream<TcpStream>> {
-        let config = tls::raft_client(&self.own.borrow(), node.0).map_err(io::Error::other)?;
+        let config = tls::raft_client(&self.credentials.borrow(), node.0).map_err(io::Error::other)?;
         let (stream, peer) = connect_tls(config, address).await?;
         match self.registry.node_key_status(&Actor::Node(node), &peer.spki) {
             KeyStatus::Admit => Ok(stream),
-            KeyStatus::Revoked => Err(refused(node, "was removed from the cluster")),
-            KeyStatus::Unknown => Err(refused(node, "shows a key that is not registered for it")),
+            KeyStatus::Revoked => Err(refusal_error(node, "was removed from the cluster")),
+            KeyStatus::Unknown => Err(refusal_error(node, "presents a key that is not registered for it")),
         }
     }
 
-    /// As [`Dialer::dial`], but also tries newer addresses of the node. This is needed because openraft keeps dialling the address that
-    /// a member had when the leader was elected.
+    /// Like [`Dialer::dial`], but also tries newer addresses of the node. This is needed because the Raft library, openraft,
+    /// keeps dialling the address that a member had when the current leader was elected.
     async fn dial_any_address(&self, node: NodeId, address: &str) -> io::Result<PeerStream> {
-        let found = {
+        let last_seen = {
             let mut dial_results = self.dial_results();
-            // Mark the node as unreached first, since the caller may cancel this future.
+            // Mark the node as unreached before dialling, since the caller might cancel this future before it completes.
             dial_results.unreached_nodes.insert(node);
-            dial_results.found.get(&node).cloned()
+            dial_results.last_seen_addresses.get(&node).cloned()
         };
-        let candidates = candidate_addresses(found, self.registry.raft_address(node), address);
+        let candidates = candidate_addresses(last_seen, self.registry.raft_address(node), address);
         let dials = candidates.iter().zip(0..).map(|(candidate, position)| {
             async move {
                 if position > 0 {
-                    tokio::time::sleep(HEAD_START * position).await;
+                    tokio::time::sleep(NEXT_ADDRESS_DELAY * position).await;
                 }
                 self.dial(node, candidate).await
             }
@@ -120,18 +127,18 @@ impl Dialer {
     }
 
     /// Records that `node` was seen at `address`. Raft connections to it try that address first from now on.
-    pub(crate) fn set_found(&self, node: NodeId, address: String) {
-        self.dial_results().found.insert(node, address);
+    pub(crate) fn set_last_seen_address(&self, node: NodeId, address: String) {
+        self.dial_results().last_seen_addresses.insert(node, address);
     }
 
-    /// The nodes that raft has not reached since it last dialled them.
-    pub(crate) fn unreached(&self) -> BTreeSet<NodeId> {
+    /// Returns the nodes for which Raft's latest dial has failed or is still in progress.
+    pub(crate) fn unreached_nodes(&self) -> BTreeSet<NodeId> {
         self.dial_results().unreached_nodes.clone()
     }
 
     /// Connects to `address` and returns the node of this cluster that answers there, if any.
     pub(crate) async fn identify_node_at(&self, address: &str) -> Option<NodeId> {
-        let config = tls::grpc_client(&self.own.borrow()).ok()?;
+        let config = tls::grpc_client(&self.credentials.borrow()).ok()?;
         let answered = tokio::time::timeout(DIAL_TIMEOUT, connect_tls(config, address)).await.ok()?;
         let admission::Peer { actor, spki } = answered.ok()?.1;
         match actor {
@@ -154,11 +161,15 @@ impl Dialer {
     }
 }
 
-/// A node's distinct candidate addresses, newest first: where it was last seen, its address in the applied
-/// state, and the address that Raft asked for.
-fn candidate_addresses(found: Option<String>, registered: Option<String>, given: &str) -> Vec<String> {
+/// Returns a node's distinct candidate addresses, newest first: where it was last seen, its address in the replicated state, and
+/// the address that Raft asked for.
+fn candidate_addresses(
+    last_seen: Option<String>,
+    registered: Option<String>,
+    requested: &str,
+) -> Vec<String> {
     let mut candidates = Vec::with_capacity(3);
-    for candidate in found.into_iter().chain(registered).chain([given.to_owned()]) {
+    for candidate in last_seen.into_iter().chain(registered).chain([requested.to_owned()]) {
         if !candidates.contains(&candidate) {
             candidates.push(candidate);
         }
@@ -174,36 +185,38 @@ async fn connect_tls(
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
     let stream = TlsConnector::from(config).connect(tls::server_name(), tcp).await?;
-    let peer = stream.get_ref().1.peer_certificates().and_then(admission::Peer::of_chain);
+    let peer = stream.get_ref().1.peer_certificates().and_then(admission::Peer::from_certificates);
     let peer = peer.ok_or_else(|| io::Error::other("no certificate"))?;
     Ok((stream, peer))
 }
 
-/// Opens a gRPC channel to `node` with a single connection, for a node that has not started Raft yet and so
-/// has no registry. If the peer answers that this node was removed, that is recorded in `removal`.
+/// Opens a gRPC channel to `node` with a single connection. This is for use before this node has started Raft, when it has no
+/// registry to check the peer's key against. If the peer answers that this node was removed, that is recorded in
+/// `removal_reports`.
 ///
 /// # Errors
-/// `node` does not answer at `address`.
-pub(crate) async fn channel(
-    own: &Credentials,
+/// Fails if `node` does not answer at `address`.
+pub(crate) async fn open_channel_without_registry(
+    credentials: &Credentials,
     node: NodeId,
     address: &str,
-    removal: &Removal,
+    removal_reports: &RemovalDetector,
 ) -> io::Result<Channel> {
-    let config = tls::raft_client(own, node.0).map_err(io::Error::other)?;
+    let config = tls::raft_client(credentials, node.0).map_err(io::Error::other)?;
     let (stream, _) = tokio::time::timeout(DIAL_TIMEOUT, connect_tls(config, address)).await??;
-    let mut stream = Some(TokioIo::new(PeerStream { stream, removal: removal.clone(), peer: node }));
+    let mut stream =
+        Some(TokioIo::new(PeerStream { stream, removal_reports: removal_reports.clone(), peer: node }));
     let connector = tower::service_fn(move |_: Uri| {
         let stream = stream.take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));
         async move { stream }
     });
-    // The name is not resolved: the stream is already open.
+    // This host name is a placeholder. It is never looked up, because the stream is already open.
     let endpoint = Endpoint::from_static("http://node.invalid");
     endpoint.connect_with_connector(connector).await.map_err(io::Error::other)
 }
 
-fn refused(node: NodeId, what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, format!("node {node} {what}"))
+fn refusal_error(node: NodeId, reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, format!("node {node} {reason}"))
 }
 
 /// The latest error for each node and address. Raft redials constantly, so an error is logged only when it
@@ -214,7 +227,7 @@ struct DialErrors {
 }
 
 impl DialErrors {
-    fn log_change(&self, node: NodeId, address: &str, error: Option<&io::Error>) {
+    fn log_if_changed(&self, node: NodeId, address: &str, error: Option<&io::Error>) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (node, address.to_owned());
         let Some(error) = error else {
@@ -223,7 +236,8 @@ impl DialErrors {
             }
             return;
         };
-        let text = Refusal::find(error).map_or_else(|| chain(error), |refusal| refusal.to_string());
+        let text =
+            Refusal::find(error).map_or_else(|| format_error_chain(error), |refusal| refusal.to_string());
         if last.get(&key) != Some(&text) {
             tracing::warn!(%node, address, error = %text, "node not reached");
             last.insert(key, text);
@@ -231,18 +245,19 @@ impl DialErrors {
     }
 }
 
-/// If `error` says that the peer has revoked this node's key, records the peer in `removal`.
-fn record_revocation(error: &io::Error, removal: &Removal, peer: NodeId) {
+/// When a node is removed from the cluster, its key is revoked. If `error` says that `peer` refused this node's key as revoked,
+/// this records the peer in `removal_reports`.
+fn record_revocation(error: &io::Error, removal_reports: &RemovalDetector, peer: NodeId) {
     if Refusal::find(error) == Some(Refusal::Revoked) {
-        removal.record_report(peer);
+        removal_reports.record_report(peer);
     }
 }
 
-/// A TLS stream that checks its read errors for a revocation of this node's key. In TLS 1.3 a client learns
-/// of that only at its first read.
+/// A TLS stream that checks whether a read error means that this node's key was revoked. In TLS 1.3, a client learns that the
+/// server has refused its key only at the first read after the handshake.
 pub(crate) struct PeerStream {
     stream: TlsStream<TcpStream>,
-    removal: Removal,
+    removal_reports: RemovalDetector,
     peer: NodeId,
 }
 
@@ -254,7 +269,7 @@ impl AsyncRead for PeerStream {
     ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
         if let Poll::Ready(Err(error)) = &polled {
-            record_revocation(error, &self.removal, self.peer);
+            record_revocation(error, &self.removal_reports, self.peer);
         }
         polled
     }
@@ -292,11 +307,11 @@ mod tests {
 
     #[test]
     fn p21_a_node_is_dialled_at_its_newer_addresses_before_the_one_raft_has() {
-        let at = |candidate: &str| Some(candidate.to_owned());
+        let some = |candidate: &str| Some(candidate.to_owned());
         assert_eq!(candidate_addresses(None, None, "old"), ["old"]);
-        assert_eq!(candidate_addresses(None, at("old"), "old"), ["old"]);
-        assert_eq!(candidate_addresses(None, at("new"), "old"), ["new", "old"]);
-        assert_eq!(candidate_addresses(at("found"), at("new"), "old"), ["found", "new", "old"]);
-        assert_eq!(candidate_addresses(at("new"), at("new"), "old"), ["new", "old"]);
+        assert_eq!(candidate_addresses(None, some("old"), "old"), ["old"]);
+        assert_eq!(candidate_addresses(None, some("new"), "old"), ["new", "old"]);
+        assert_eq!(candidate_addresses(some("seen"), some("new"), "old"), ["seen", "new", "old"]);
+        assert_eq!(candidate_addresses(some("new"), some("new"), "old"), ["new", "old"]);
     }
 }

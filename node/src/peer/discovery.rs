@@ -1,8 +1,9 @@
-//! Finds nodes whose address changed before they could announce it (rule P21 in docs/protocol.md). If nodes
-//! swap addresses, or all get new ones, none reaches a peer at its recorded address. So while a node is
-//! unreachable, this node probes the other addresses that it knows, and identifies whoever answers by
-//! certificate. Only Raft connections use an address found this way; the moved node then announces its new
-//! addresses itself.
+//! Finds nodes that have moved to a new address and have not been able to announce it (rule P21 in docs/protocol.md).
+//!
+//! Each node's address is registered in the replicated state. If nodes swap addresses, or all get new addresses, they cannot
+//! reach each other at the registered addresses, and so cannot commit the change either. Therefore, while a peer is unreachable,
+//! this node probes the other addresses that it knows, and identifies the node that answers by its certificate. An address found
+//! this way is used only for Raft connections. Once Raft works again, the moved node registers its new addresses itself.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -14,17 +15,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::peer::dial::Dialer;
 
-/// The pause between two rounds of probes, about as long as an election. A round costs nothing while all
-/// nodes are reachable.
+/// The pause between two rounds of probes. A round sends nothing while all nodes are reachable. The pause is about as long as a
+/// Raft election.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Peer discovery of one node.
+/// The task that searches for moved nodes.
 pub(crate) struct Discovery {
     pub(crate) me: NodeId,
     pub(crate) raft: Handle,
     /// Opens this node's connections to other nodes, and knows which nodes it has failed to reach.
     pub(crate) dialer: Dialer,
-    /// Where this node's raft port is now, `HOST:PORT`.
+    /// This node's current Raft address, as `HOST:PORT`.
     pub(crate) own_address: String,
     /// Further Raft addresses to probe, given by an operator.
     pub(crate) extra_addresses: Vec<String>,
@@ -46,57 +47,66 @@ impl Discovery {
     }
 
     async fn probe(&self) {
-        let registered = self.raft.read(registered);
-        let unreached = self.dialer.unreached();
-        let mut missing: BTreeSet<NodeId> =
-            registered.iter().map(|(node, _)| *node).filter(|node| unreached.contains(node)).collect();
-        let candidate_addresses = candidate_addresses((self.me, &self.own_address), &registered, &missing);
-        for candidate in candidate_addresses.into_iter().chain(self.extra_addresses.clone()) {
-            if missing.is_empty() {
+        let registered = self.raft.read(registered_addresses);
+        let failed_dials = self.dialer.unreached_nodes();
+        let mut unreachable: BTreeSet<NodeId> =
+            registered.iter().map(|(node, _)| *node).filter(|node| failed_dials.contains(node)).collect();
+        let candidates = candidate_addresses((self.me, &self.own_address), &registered, &unreachable);
+        for candidate in candidates.into_iter().chain(self.extra_addresses.clone()) {
+            if unreachable.is_empty() {
                 return;
             }
             if let Some(node) =
-                self.dialer.identify_node_at(&candidate).await.filter(|node| missing.remove(node))
+                self.dialer.identify_node_at(&candidate).await.filter(|node| unreachable.remove(node))
             {
-                tracing::info!(%node, address = candidate, "node found away from its registered address");
-                self.dialer.set_found(node, candidate);
+                tracing::info!(%node, address = candidate, "found a node at an address other than its registered address");
+                self.dialer.set_last_seen_address(node, candidate);
             }
         }
     }
 }
 
-/// Each node of the cluster with its recorded Raft address.
-fn registered(state: &State) -> Vec<(NodeId, String)> {
-    let present = state.nodes().filter(|node| !node.removed);
-    present.map(|node| (node.id, node.addresses.raft.clone())).collect()
+/// Each node of the cluster with its registered Raft address.
+fn registered_addresses(state: &State) -> Vec<(NodeId, String)> {
+    let members = state.nodes().filter(|node| !node.removed);
+    members.map(|node| (node.id, node.addresses.raft.clone())).collect()
 }
 
-/// The addresses where a missing node may be: that of another missing node, or the one that this node has
-/// left. The addresses of reachable nodes are in use, so they are skipped.
+/// The addresses at which an unreachable node might be now: the registered address of another unreachable node, or this node's
+/// registered address if this node has moved. The addresses of reachable nodes are in use, so they are skipped. `me` is this
+/// node, and `own_address` is where it is now.
 fn candidate_addresses(
     (me, own_address): (NodeId, &str),
     registered: &[(NodeId, String)],
-    missing: &BTreeSet<NodeId>,
+    unreachable: &BTreeSet<NodeId>,
 ) -> Vec<String> {
-    // If only one node is missing, its recorded address is not worth probing: Raft already dials that one.
-    let several_missing = missing.len() > 1;
-    let may_have_moved = |node: NodeId| node == me || (several_missing && missing.contains(&node));
-    let vacant = registered.iter().filter(|(node, address)| address != own_address && may_have_moved(*node));
-    vacant.map(|(_, address)| address.clone()).collect()
+    // If only one node is unreachable, its registered address is not worth probing, because Raft keeps dialling that address
+    // anyway.
+    let are_several_unreachable = unreachable.len() > 1;
+    let might_have_moved =
+        |node: NodeId| node == me || (are_several_unreachable && unreachable.contains(&node));
+    let candidates =
+        registered.iter().filter(|(node, address)| address != own_address && might_have_moved(*node));
+    candidates.map(|(_, address)| address.clone()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The addresses that node 1, now at `own`, probes when the nodes of `missing` are unreachable.
-    fn probed_addresses(own: &str, missing: &[u64]) -> Vec<String> {
+    /// The addresses that node 1, now at `own_address`, probes when the given nodes are unreachable. Node N is registered at
+    /// `at-N`.
+    fn probed_addresses(own_address: &str, unreachable: &[u64]) -> Vec<String> {
         let registered = [1, 2, 3].map(|id| (NodeId(id), format!("at-{id}")));
-        candidate_addresses((NodeId(1), own), &registered, &missing.iter().copied().map(NodeId).collect())
+        candidate_addresses(
+            (NodeId(1), own_address),
+            &registered,
+            &unreachable.iter().copied().map(NodeId).collect(),
+        )
     }
 
     #[test]
-    fn p21_only_addresses_that_a_node_may_have_left_are_probed() {
+    fn p21_only_addresses_that_a_node_might_have_left_are_probed() {
         assert!(probed_addresses("at-1", &[2]).is_empty());
         assert_eq!(probed_addresses("at-2", &[2]), ["at-1"]);
         assert_eq!(probed_addresses("at-1", &[2, 3]), ["at-2", "at-3"]);

@@ -1,18 +1,23 @@
-//! Connections between this node and the other nodes. Besides Raft traffic, they carry hosts' lease renewals
-//! to the leader, and terminal streams to a host's *gateway*, the node to which its agent is connected.
+//! Connections between this node and the other nodes.
 //!
-//! ```text
-//!  discovery ----------> dial (probes for nodes whose address has changed)
-//!  raft ---------------> dial (mTLS, the node id, the registry) --> raft port of the peer
-//!  link, terminal --> channels -- PeerService, API port -------> leader (renewals), gateway (terminals)
-//! ```
+//! A *host* is a machine that runs commands for the cluster. Its daemon, the *host agent*, is connected to one node, which is
+//! called the host's *gateway*. Nodes connect to each other for these purposes:
+//!
+//! - Raft traffic goes to the peer's Raft port. `dial` opens the connection with mutual TLS, and checks that the peer is the
+//!   intended node. `discovery` searches for nodes whose address has changed.
+//! - A gateway forwards the heartbeats of its host agents, called *renewals*, to the leader (`renewals`).
+//! - A node that is not a host's gateway reaches the terminals on that host through the gateway (`terminal`).
+//!
+//! Renewals and terminal streams go to the peer's API port. `channels` keeps those connections, and `service` answers the calls.
 
 mod calls;
 pub(crate) mod channels;
+// Advises host agents to use another node while this node has no contact with the leader.
 pub(crate) mod contact;
 pub(crate) mod dial;
 pub(crate) mod discovery;
 pub(crate) mod renewals;
+// Routes the leader's answer to a renewal back to the host agent.
 pub(crate) mod reply_to;
 pub(crate) mod service;
 pub(crate) mod terminal;

@@ -1,7 +1,13 @@
-//! Implements `PeerService`, the gRPC calls that nodes make to each other outside Raft. As leader, this node
-//! answers the lease renewals that other nodes forward: a host renews its lease to show that it is alive. A
-//! host's *gateway* is the node to which the host's agent is connected. As a gateway, this node relays terminal
-//! streams. It also serves the session store, reports its clock, and records other nodes' new addresses.
+//! Implements `PeerService`, the gRPC calls that nodes make to each other outside Raft.
+//!
+//! Each host runs a daemon, the *host agent*, which is connected to one node: the host's *gateway*. The host agent regularly
+//! sends a *renewal* to show that the host is alive. Through this service, a node:
+//!
+//! - answers the renewals that gateways forward to it, if it is the Raft leader;
+//! - relays terminal streams between another node and a host, if it is that host's gateway;
+//! - answers requests for the stored conversations and files of coding-agent sessions;
+//! - reports the time on its clock;
+//! - records the new addresses of other nodes.
 
 use std::time::Instant;
 
@@ -25,39 +31,40 @@ use crate::api::caller::{Authorized, Peer};
 use crate::convert::id;
 use crate::grpc::caller;
 use crate::health::quarantine::Quarantine;
-use crate::leader::liveness::{self, Renewals};
+use crate::leader::liveness::{self, RenewalQueue};
 use crate::link::hub::Hub;
 use crate::link::relay::{self, RelayError, Replies, Requests};
 use crate::peer::dial::Dialer;
 use crate::peer::reply_to::ReplyTo;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// The most answers to renewals that wait to be sent to one gateway: enough for all its agents at once.
-const ANSWERS_QUEUE: usize = crate::link::LINKS_MAX;
+/// How many answers to renewals can wait to be sent to one gateway. This allows one answer for each host that a gateway can
+/// serve.
+const ANSWER_QUEUE_CAPACITY: usize = crate::link::LINKS_MAX;
 
-/// The most answers in one message.
-const ANSWERS_MAX: usize = 512;
+const ANSWERS_PER_MESSAGE_MAX: usize = 512;
 
-/// The most response messages that are buffered for a slow reader.
-const STREAM_QUEUE: usize = 16;
+/// How many response messages are buffered for a slow reader.
+const RESPONSE_QUEUE_CAPACITY: usize = 16;
 
-/// `PeerService` of one node.
-pub(crate) struct Peers {
+/// This node's implementation of `PeerService`.
+pub(crate) struct PeerServiceImpl {
     pub(crate) raft: Handle,
-    /// The agents that are connected to this node.
+    /// The connections of the host agents that use this node as their gateway.
     pub(crate) hub: Hub,
-    /// The queue of renewals that this node answers while it leads.
-    pub(crate) renewals: Renewals,
+    /// The queue of renewals that this node answers while it is the leader.
+    pub(crate) renewals: RenewalQueue,
     pub(crate) tasks: Tasks,
-    /// Says whether this node's state differs from the majority's.
+    /// Says whether this node's copy of the replicated state differs from the majority's.
     pub(crate) quarantine: Quarantine,
+    /// Opens connections to other nodes.
     pub(crate) dialer: Dialer,
     /// This node's part of the session store, which keeps the conversations and files of sessions.
     pub(crate) store: stratavore_store::Store,
 }
 
 #[tonic::async_trait]
-impl PeerService for Peers {
+impl PeerService for PeerServiceImpl {
     type RenewStream = ReceiverStream<Result<RenewResponse, Status>>;
     type HostStreamStream = ReceiverStream<Result<HostStreamResponse, Status>>;
 
@@ -69,20 +76,23 @@ impl PeerService for Peers {
         if !self.raft.leadership().borrow().is_leader {
             return Err(Status::failed_precondition("this node does not lead"));
         }
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let serving = serve_renewals(self.raft.clone(), self.renewals.clone(), request.into_inner(), out);
+        let (response_sender, response_receiver) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
+        let serving =
+            serve_renewals(self.raft.clone(), self.renewals.clone(), request.into_inner(), response_sender);
         self.spawn_stream(serving);
-        Ok(Response::new(ReceiverStream::new(stream)))
+        Ok(Response::new(ReceiverStream::new(response_receiver)))
     }
 
     async fn store(&self, request: Request<v1::StoreMessage>) -> Result<Response<v1::StoreMessage>, Status> {
         require_node(&request)?;
-        Ok(Response::new(v1::StoreMessage { data: self.store.answer(request.into_inner().data).await }))
+        Ok(Response::new(v1::StoreMessage {
+            data: self.store.handle_request(request.into_inner().data).await,
+        }))
     }
 
     async fn clock(&self, request: Request<ClockRequest>) -> Result<Response<ClockResponse>, Status> {
         require_node(&request)?;
-        Ok(Response::new(ClockResponse { unix_ms: id::millis(id::now()) }))
+        Ok(Response::new(ClockResponse { unix_ms: id::millis_to_proto(id::now()) }))
     }
 
     async fn announce(
@@ -93,22 +103,26 @@ impl PeerService for Peers {
         let Actor::Node(node) = caller.actor() else {
             return Err(Status::permission_denied("only nodes may announce addresses"));
         };
-        let AnnounceRequest { node: announced, version, max_version } = request.into_inner();
+        // `version` is the caller's software release, and `max_version` is the newest *cluster version* that it supports. The
+        // cluster version is a number that all nodes share, and it selects the features in force.
+        let AnnounceRequest { node: announced_addresses, version, max_version } = request.into_inner();
         let v1::NodeAddress { grpc, quic, raft, join, .. } =
-            announced.ok_or_else(|| Status::invalid_argument("node"))?;
+            announced_addresses.ok_or_else(|| Status::invalid_argument("node"))?;
+        // A node listens separately for API clients (`grpc`), host agents (`quic`), other nodes (`raft`) and newcomers (`join`).
         let addresses = NodeAddresses { grpc, quic, raft, join };
-        // Give Raft the address at once. The caller may have reached no other node, and nothing can be
-        // committed until Raft can dial it.
-        self.dialer.set_found(*node, addresses.raft.clone());
+        // Let Raft use the new address at once, before the address is committed. This node might be the only one that the caller
+        // has reached, and a commit might be impossible until Raft can connect to the caller.
+        self.dialer.set_last_seen_address(*node, addresses.raft.clone());
         let announcement = SetNodeAddress { node: *node, addresses, version, max_version };
         if !announce::is_recorded(&self.raft, &announcement) {
-            let applied = self.raft.propose(announce::entry(announcement)).await;
+            let applied = self.raft.propose(announce::build_log_entry(announcement)).await;
             let applied = applied.map_err(|error| Status::unavailable(error.to_string()))?;
             applied
                 .reply
                 .into_result()
-                .map_err(|refused| Status::failed_precondition(refused.to_string()))?;
+                .map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         }
+        // Return the hashes of all nodes' public keys, so that the caller can accept nodes that joined while it was away.
         Ok(Response::new(AnnounceResponse { trusted: self.raft.read(announce::admitted_node_keys) }))
     }
 
@@ -123,26 +137,27 @@ impl PeerService for Peers {
         else {
             return Err(Status::invalid_argument("the first message must open the stream"));
         };
-        let opened = self.open(open).await?;
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
+        let host_stream = self.open_host_stream(open).await?;
+        let (response_sender, response_receiver) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
         self.spawn_stream(relay::relay_both_ways(
-            requests.map_while(viewer_input),
-            opened,
-            out,
+            requests.map_while(terminal_input),
+            host_stream,
+            response_sender,
             to_peer_response,
         ));
-        Ok(Response::new(ReceiverStream::new(stream)))
+        Ok(Response::new(ReceiverStream::new(response_receiver)))
     }
 }
 
 /// Checks that the caller is a node.
 fn require_node<T>(request: &Request<T>) -> Result<Authorized<Peer>, Status> {
-    Ok(caller(request.extensions())?.as_peer()?)
+    Ok(caller(request.extensions())?.authorize_as_node()?)
 }
 
-impl Peers {
+impl PeerServiceImpl {
+    /// Spawns the task that serves a stream. The task is cancelled when the node shuts down.
     fn spawn_stream(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.tasks.token().clone();
+        let stop = self.tasks.cancellation_token().clone();
         self.tasks.spawn_infallible(TaskKind::Relay, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -151,61 +166,66 @@ impl Peers {
         });
     }
 
-    /// Opens the requested stream to the agent of a host that is connected to this node.
-    async fn open(&self, open: HostStreamOpen) -> Result<(Requests, Replies), Status> {
-        // A node whose state may be wrong or outdated must not open terminals, since it cannot tell who is
-        // still allowed to (rule P17 in docs/protocol.md).
-        self.quarantine.check().map_err(Status::unavailable)?;
+    /// Opens the requested stream to a host agent that is connected to this node.
+    async fn open_host_stream(&self, open: HostStreamOpen) -> Result<(Requests, Replies), Status> {
+        // A node must not open terminals if its state might be wrong (it is *quarantined*) or outdated (it is not *fresh*). It
+        // then cannot tell which users still have access (rule P17 in docs/protocol.md).
+        self.quarantine.check_can_serve().map_err(Status::unavailable)?;
         if !self.raft.is_fresh() {
             return Err(Status::unavailable("the host's gateway has lost touch with the cluster"));
         }
-        self.check_caller(&open.caller)?;
+        self.check_user(&open.caller)?;
         let host: HostId = open.host.parse().map_err(|_| Status::invalid_argument("host"))?;
         let request = open.header.and_then(|header| header.request);
         let request = request.ok_or_else(|| Status::invalid_argument("header"))?;
-        let link = self.raft.read(|state| state.host(host).and_then(|host| self.hub.connected(host)));
+        // A link is a host agent's connection. `get_current` finds none if the host has since moved to another gateway.
+        let link = self.raft.read(|state| state.host(host).and_then(|host| self.hub.get_current(host)));
         let link = link.ok_or_else(|| Status::not_found("the host is not connected to this node"))?;
         relay::open(&link, request).await.map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    /// Checks the user who wants the terminal. The node that forwards the stream has already authenticated and authorised that user, so
-    /// this only catches a removal that the other node does not know of yet.
-    fn check_caller(&self, caller: &str) -> Result<(), Status> {
-        let known = match caller.parse() {
+    /// Checks that `actor`, who wants to use the terminal, is still a user of the cluster. The forwarding node has already
+    /// authenticated and authorised the user, so this only catches a user whose removal that node does not know of yet.
+    fn check_user(&self, actor: &str) -> Result<(), Status> {
+        let is_current_user = match actor.parse() {
             Ok(Actor::User(name)) => {
                 self.raft.read(|state| state.user(&name).is_some_and(|user| !user.removed))
             }
             _ => false,
         };
-        if known { Ok(()) } else { Err(Status::permission_denied(format!("{caller} may not use terminals"))) }
+        if is_current_user {
+            Ok(())
+        } else {
+            Err(Status::permission_denied(format!("{actor} may not use terminals")))
+        }
     }
 }
 
-/// Serves another node's stream of renewals for as long as this node leads.
+/// Serves another node's stream of renewals for as long as this node is the leader.
 async fn serve_renewals(
     raft: Handle,
-    renewals: Renewals,
+    renewals: RenewalQueue,
     mut requests: Streaming<RenewRequest>,
-    out: mpsc::Sender<Result<RenewResponse, Status>>,
+    response_sender: mpsc::Sender<Result<RenewResponse, Status>>,
 ) {
     let mut leadership = raft.leadership();
-    let (answers, mut answers_to_send) = mpsc::channel(ANSWERS_QUEUE);
+    let (answers, mut answers_to_send) = mpsc::channel(ANSWER_QUEUE_CAPACITY);
     let mut batch = Vec::new();
     loop {
         tokio::select! {
             changed = leadership.changed() => {
                 if changed.is_err() || !leadership.borrow_and_update().is_leader {
-                    out.send(Err(Status::failed_precondition("this node no longer leads"))).await.ok();
+                    response_sender.send(Err(Status::failed_precondition("this node no longer leads"))).await.ok();
                     return;
                 }
             }
             request = requests.message() => match request {
-                Ok(Some(request)) => submit(&renewals, request, &answers),
+                Ok(Some(request)) => submit_renewals(&renewals, request, &answers),
                 Ok(None) | Err(_) => return,
             },
-            _ = answers_to_send.recv_many(&mut batch, ANSWERS_MAX) => {
+            _ = answers_to_send.recv_many(&mut batch, ANSWERS_PER_MESSAGE_MAX) => {
                 let response = RenewResponse { answers: std::mem::take(&mut batch) };
-                if out.send(Ok(response)).await.is_err() {
+                if response_sender.send(Ok(response)).await.is_err() {
                     return;
                 }
             }
@@ -213,18 +233,23 @@ async fn serve_renewals(
     }
 }
 
-/// Queues the forwarded renewals. Each answer carries the `ticket` by which the gateway matches it to its renewal.
-fn submit(renewals: &Renewals, request: RenewRequest, answers: &mpsc::Sender<v1::RelayedAnswer>) {
+/// Queues the forwarded renewals. Each renewal has a `ticket`, an id that is copied into the answer so that the gateway can match
+/// the two.
+fn submit_renewals(
+    renewals: &RenewalQueue,
+    request: RenewRequest,
+    answers: &mpsc::Sender<v1::RelayedAnswer>,
+) {
     let received = Instant::now();
     for v1::RelayedRenewal { host, ticket, renewal } in request.renewals {
         let (Ok(host), Some(renewal)) = (host.parse(), renewal) else { continue };
         let reply = ReplyTo::Peer { ticket, answers: answers.clone() };
-        renewals.submit(liveness::Request { host, renewal, received, reply });
+        renewals.submit(liveness::RenewalRequest { host, renewal, received, reply });
     }
 }
 
-/// Extracts the input of the viewer, the client at the terminal, from a message that follows the opening one. `None` ends the input.
-fn viewer_input(request: Result<HostStreamRequest, Status>) -> Option<v1::AttachRequest> {
+/// Extracts the user's terminal input from a message that follows the stream's `Open` message. Returning `None` ends the input.
+fn terminal_input(request: Result<HostStreamRequest, Status>) -> Option<v1::AttachRequest> {
     match request.ok()?.message? {
         host_stream_request::Message::Attach(request) => Some(request),
         host_stream_request::Message::Open(_) => None,
@@ -235,15 +260,15 @@ fn to_peer_response(
     reply: Result<host_stream_reply::Reply, RelayError>,
 ) -> Result<HostStreamResponse, Status> {
     match reply {
-        Ok(reply) => Ok(response(reply)),
+        Ok(reply) => Ok(wrap_reply(reply)),
         // The host's refusal is passed on unchanged.
         Err(RelayError::Refused { code, message }) => {
-            Ok(response(host_stream_reply::Reply::Error(v1::StreamError { code, message })))
+            Ok(wrap_reply(host_stream_reply::Reply::Error(v1::StreamError { code, message })))
         }
         Err(error) => Err(Status::unavailable(error.to_string())),
     }
 }
 
-fn response(reply: host_stream_reply::Reply) -> HostStreamResponse {
+fn wrap_reply(reply: host_stream_reply::Reply) -> HostStreamResponse {
     HostStreamResponse { reply: Some(HostStreamReply { reply: Some(reply) }) }
 }

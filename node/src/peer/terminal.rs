@@ -1,5 +1,5 @@
-//! Opens a terminal or log stream to a host from any node. If the host's agent is connected to another node,
-//! called its *gateway*, the stream goes through that node.
+//! Lets any node open a stream to a host, for example to attach to a terminal or to read logs. Each host runs a host agent, which
+//! is connected to one node, called the host's *gateway*. If that is another node, the stream goes through that node.
 
 use stratavore_model::{Actor, HostId, HostRecord, NodeId};
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;
@@ -21,38 +21,39 @@ const REQUEST_QUEUE_CAPACITY: usize = 16;
 /// How this node reaches a host.
 #[derive(Clone)]
 pub(crate) enum HostRoute {
-    /// The host's agent is connected to this node.
+    /// The host agent is connected to this node.
     Local(LinkHandle),
-    /// The host's agent is connected to the node `gateway`.
+    /// The host agent is connected to the node `gateway`.
     ViaGateway { gateway: NodeId, channels: Channels },
 }
 
 impl HostRoute {
-    /// Returns the route from node `me` to the host, and the number of the agent's current connection. The
-    /// replicated state decides which node is the gateway, because an older local connection may be dead and
-    /// still look open until its idle timeout.
+    /// Returns the route from node `this_node` to the host, and the sequence number of the host agent's current connection.
+    /// Returns `None` if the host is not connected.
     ///
-    /// `hub` holds the agents' connections to this node, and `channels` the connections to other nodes. The result
-    /// is `None` if the host is not connected.
+    /// The gateway is taken from `host`, the record in the replicated state. Looking for a local connection would not be enough,
+    /// because an old connection can be dead and still look open until its idle timeout.
+    ///
+    /// `hub` holds the host agents' connections to this node, and `channels` holds this node's connections to other nodes.
     pub(crate) fn for_host(
         host: &HostRecord,
-        me: NodeId,
+        this_node: NodeId,
         hub: &Hub,
         channels: &Channels,
     ) -> Option<(Self, u64)> {
         let gateway = host.gateway?;
-        let route = if gateway == me {
-            Self::Local(hub.connected(host)?)
+        let route = if gateway == this_node {
+            Self::Local(hub.get_current(host)?)
         } else {
             Self::ViaGateway { gateway, channels: channels.clone() }
         };
         Some((route, host.connection))
     }
 
-    /// Opens a stream to the host, for `caller`.
+    /// Opens a stream to the host on behalf of `caller`.
     ///
     /// # Errors
-    /// The host or its gateway does not accept the stream.
+    /// Fails if the host or its gateway does not accept the stream.
     pub(crate) async fn open(
         &self,
         host: HostId,
@@ -75,9 +76,11 @@ async fn open_through_gateway(
     caller: &Actor,
     request: stream_header::Request,
 ) -> Result<(Requests, Replies), RelayError> {
-    let broken = |why: String| RelayError::Broken(format!("its gateway, node {gateway}: {why}"));
-    // The returned `Replies` keeps this channel for as long as the stream is in use.
-    let channel = channels.for_viewer(gateway).map_err(|error| broken(error.to_string()))?;
+    let gateway_error =
+        |why: String| RelayError::Broken(format!("at the host's gateway (node {gateway}): {why}"));
+    // A *viewer* is a client with a stream to a host. Such streams can last for days, so they have their own gRPC channels. The
+    // returned `Replies` keeps this channel for as long as the stream is in use.
+    let channel = channels.channel_for_viewer(gateway).map_err(|error| gateway_error(error.to_string()))?;
     let (to_gateway, requests) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let open = HostStreamOpen {
         host: host.to_string(),
@@ -90,13 +93,13 @@ async fn open_through_gateway(
     let mut client = PeerServiceClient::new((*channel).clone());
     match tokio::time::timeout(OPEN_TIMEOUT, client.host_stream(ReceiverStream::new(requests))).await {
         Ok(Ok(response)) => Ok((
-            Requests::Peer(to_gateway),
-            Replies::Peer { responses: response.into_inner(), _channel: channel },
+            Requests::ViaGateway(to_gateway),
+            Replies::ViaGateway { responses: response.into_inner(), _channel: channel },
         )),
         Ok(Err(status)) if status.code() == Code::PermissionDenied => {
             Err(RelayError::Refused { code: "not_allowed".to_owned(), message: status.message().to_owned() })
         }
-        Ok(Err(status)) => Err(broken(status.message().to_owned())),
+        Ok(Err(status)) => Err(gateway_error(status.message().to_owned())),
         Err(_) => Err(RelayError::TimedOut),
     }
 }

@@ -14,11 +14,11 @@ Exit codes:
    1  a failure that fits no other code
    2  wrong arguments or configuration
    4  the join was refused
-   5  the directory or a port is in use
-   7  no server answered the join
+   5  the data directory or a port is in use
+   7  no server answered the request to join
   10  stored data is damaged
-  11  the log is below its high-water mark
-  12  storage or a vital task failed: start it again
+  11  the Raft log has lost entries that the node had acknowledged
+  12  storage or a vital task failed: start the node again
   13  removed from the cluster: join again with an empty directory";
 
 /// A node of the Stratavore control plane.
@@ -27,23 +27,23 @@ Exit codes:
 pub struct Args {
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// Check the configuration and exit: 0 when it is valid, 2 with every problem when it is not
+    /// Check the configuration and exit: with 0 if it is valid, otherwise with 2 after listing every problem
     #[arg(long)]
     pub config_check: bool,
     #[command(flatten)]
-    pub shared: Shared,
+    pub shared: CommonOptions,
 }
 
-/// What every command takes.
+/// The options that every command accepts.
 #[derive(Debug, Clone, ClapArgs)]
-pub struct Shared {
-    /// Configuration file to use instead of the user's and the system's
+pub struct CommonOptions {
+    /// Configuration file to use instead of the per-user and system-wide files
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// How log lines look: auto, human or json
     #[arg(long, global = true, value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
-    /// How much is logged: error, warn, info, debug, trace, or directives
+    /// How much is logged: error, warn, info, debug, trace, or per-module filters in the syntax of RUST_LOG
     #[arg(long, global = true, value_name = "LEVEL")]
     pub log_level: Option<String>,
     #[command(flatten)]
@@ -53,30 +53,31 @@ pub struct Shared {
 /// Where the node listens.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct Ports {
-    /// API clients and other nodes (default 50051)
+    /// Port for API clients, and for API calls from other nodes (default 50051)
     #[arg(long, global = true, value_name = "PORT")]
     pub grpc_port: Option<u16>,
-    /// Agents, UDP (default 50052)
+    /// UDP port for host agents, the daemons on the hosts (default 50052)
     #[arg(long, global = true, value_name = "PORT")]
     pub quic_port: Option<u16>,
-    /// Other nodes' consensus (default 50053)
+    /// Port for Raft traffic between nodes (default 50053)
     #[arg(long, global = true, value_name = "PORT")]
     pub raft_port: Option<u16>,
-    /// Joining hosts and people (default 50054)
+    /// Port through which new nodes, hosts and people join the cluster (default 50054)
     #[arg(long, global = true, value_name = "PORT")]
     pub join_port: Option<u16>,
-    /// Prometheus and probes, on loopback (default 9091)
+    /// Port for Prometheus metrics and health checks, on the loopback address (default 9091)
     #[arg(long, global = true, value_name = "PORT")]
     pub metrics_port: Option<u16>,
-    /// Address to bind instead of the advertised one
+    /// Address to listen on, instead of the one given with --advertise
     #[arg(long, global = true, value_name = "ADDRESS")]
     pub listen: Option<String>,
 }
 
-/// What to do.
+/// The subcommands of `stratavored`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a new cluster: its CA, this first node, and an admin whose context file is D/admin.yaml
+    /// Create a cluster with its CA, this first node and an admin user, whose credentials are saved as admin.yaml in the
+    /// data directory
     #[command(after_help = "Example:\n  \
         stratavored init --data-dir /var/lib/stratavore --advertise node-1.example")]
     Init {
@@ -87,27 +88,27 @@ pub enum Command {
         #[arg(long, value_name = "HOST[:PORT]")]
         advertise: Advertise,
     },
-    /// Join a cluster with a token; then `run` makes this node part of it
+    /// Register this node with a cluster, using a join token; afterwards, start the node with `stratavored run`
     #[command(after_help = "Example:\n  \
         stratavored join --data-dir ~/node --server node-1 --token-file token --advertise node-2")]
     Join {
         /// Directory for this node: a new one, or an empty one
         #[arg(long, value_name = "D")]
         data_dir: PathBuf,
-        /// Join ports of nodes of the cluster; any of them will do
+        /// Addresses of existing nodes, each with its --join-port; one reachable node is enough
         #[arg(long, value_name = "HOST:PORT", required = true, value_delimiter = ',')]
         server: Vec<String>,
-        /// File with the token; `-` reads it from stdin
+        /// File with the join token; `-` reads the token from stdin
         #[arg(long, value_name = "FILE")]
         token_file: PathBuf,
         /// Host name or address that the other nodes reach this node at
         #[arg(long, value_name = "HOST[:PORT]")]
         advertise: Advertise,
     },
-    /// Run the node in a data directory
+    /// Run the node whose data is in the given directory
     #[command(after_help = "Examples:\n  \
         stratavored run --data-dir /var/lib/stratavore\n  \
-        stratavored run --data-dir /var/lib/stratavore --advertise node-4.example   # after a move")]
+        stratavored run --data-dir /var/lib/stratavore --advertise node-4.example   # at a new address")]
     Run {
         /// Directory that `init`, `join` or `restore` made
         #[arg(long, value_name = "D")]
@@ -115,21 +116,21 @@ pub enum Command {
         /// A new address for this node; it is announced to the cluster and saved for later starts
         #[arg(long, value_name = "HOST[:PORT]")]
         advertise: Option<Advertise>,
-        /// Raft addresses of other nodes, for when most of them have moved
+        /// New Raft addresses of other nodes; needed if most nodes have changed their addresses
         #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
         peers: Vec<Advertise>,
     },
-    /// Recover a node with a damaged log, or one survivor of a lost quorum
+    /// Recover a node whose Raft log is damaged, or continue with one node after most nodes were lost
     #[command(after_help = "Example:\n  \
         stratavored recover --data-dir /var/lib/stratavore --accept-loss --lost-quorum")]
     Recover {
         /// Directory of the stopped node to recover
         #[arg(long, value_name = "D")]
         data_dir: PathBuf,
-        /// Acknowledged changes may be lost; the incarnation is raised
+        /// Accept that acknowledged changes might be lost
         #[arg(long, required = true)]
         accept_loss: bool,
-        /// Most voters are gone for good: this node continues alone, and the others are removed
+        /// Use if most voting nodes are permanently lost: this node continues alone, and the others are removed
         #[arg(long)]
         lost_quorum: bool,
     },
@@ -140,20 +141,22 @@ pub enum Command {
         /// Directory for the restored node: a new one, or an empty one
         #[arg(long, value_name = "D")]
         data_dir: PathBuf,
-        /// What `stratavore cluster snapshot FILE` wrote
+        /// The backup file, written by `stratavore cluster snapshot FILE`
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
         /// Host name or address that others reach this node at [default: that of the node that made the backup]
         #[arg(long, value_name = "HOST[:PORT]")]
         advertise: Option<Advertise>,
-        /// The file `removed-keys` of a node of the old cluster: what was removed after the backup stays removed
+        /// The `removed-keys` file from an old node's data directory; it keeps out people, hosts and nodes removed since the
+        /// backup
         #[arg(long, value_name = "FILE")]
         removed_keys: Option<PathBuf>,
-        /// Lowest incarnation to use, if the old cluster was recovered or restored again after the backup
+        /// Lowest incarnation to give the new cluster. The incarnation is a number that each `restore` or `recover` raises. Use
+        /// this option if the old cluster's incarnation was raised after the backup
         #[arg(long, value_name = "N", default_value_t = 0)]
         incarnation: u64,
     },
-    /// Look at the configuration
+    /// Inspect the configuration
     #[command(after_help = "Example:\n  \
         stratavored config show")]
     Config {
@@ -173,14 +176,14 @@ pub enum ConfigCommand {
     #[command(after_help = "Example:\n  \
         stratavored config show --source")]
     Show {
-        /// With where it comes from
+        /// Also show where each value comes from
         #[arg(long)]
         source: bool,
     },
 }
 
-impl Shared {
-    /// The layers of configuration, flags on top.
+impl CommonOptions {
+    /// Returns the sources from which to load the configuration. Command-line flags override the other sources.
     #[must_use]
     pub fn sources(&self) -> Sources {
         let ports = &self.ports;

@@ -1,5 +1,5 @@
-//! Creates, locks and checks a node's data directory. A directory belongs to one node for good, and only one
-//! process may use it at a time.
+//! Creates, locks and checks a node's data directory. A directory belongs to one node permanently, and only one
+//! process can use it at a time.
 //!
 //! It contains `node.json` (the node's identity and addresses), `pki/` (its certificate and key), `raft-log/`
 //! and `state/` (the Raft databases), `admin.yaml` (the first user's credentials) and `LOCK`.
@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use stratavore_certs::Credentials;
 use stratavore_model::{ClusterId, NodeId};
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 
-use crate::identity::removal::{RemovalSource, format_nodes};
+use crate::identity::removal::{RemovalReason, format_nodes};
 use crate::program::exit::{Code, Failure};
 
 /// Format of `node.json` that this program writes and the newest it reads.
@@ -21,35 +21,39 @@ const FORMAT: u32 = 1;
 /// Name under which the node's credentials are stored in `pki/`.
 const PKI_NAME: &str = "node";
 
-/// Names that only a node's or an agent's directory contains.
+/// Names of files and directories that show that a directory is already used by a node or by a host agent (the daemon that runs
+/// commands on a host).
 const RESERVED_NAMES: [&str; 6] = ["node.json", "pki", "raft-log", "state", "agent.json", "runners"];
 
-/// A marker file that exists while a join is in progress. If it is left behind, the join may be run again.
-const JOINING: &str = "joining";
+/// A marker file that exists while `stratavored join` is in progress. It allows an interrupted join to be run again in the same
+/// directory.
+const JOINING_MARKER: &str = "joining";
 
 /// A marker file that says that the cluster has removed this node, so that the next start fails at once.
-const REMOVED: &str = "removed";
+const REMOVED_MARKER: &str = "removed";
 
-/// The ports that were chosen when the node was created. The configuration may override them.
+/// The ports that were chosen when the node was created. The configuration can override them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Ports {
     pub(crate) grpc: u16,
     pub(crate) quic: u16,
     pub(crate) raft: u16,
+    /// The port for requests to join the cluster.
     pub(crate) join: u16,
     pub(crate) metrics: u16,
 }
 
-/// `node.json`: written last by `init` or `join`, so a directory that has it is complete.
+/// The contents of `node.json`. `stratavored init` and `stratavored join` write this file last, so a directory that has it is
+/// complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeFile {
     pub(crate) format: u32,
     pub(crate) cluster_id: ClusterId,
     pub(crate) node_id: u64,
-    /// A random value that distinguishes this cluster from other restores of the same backup (rule P1 in
-    /// docs/protocol.md). Empty on nodes that joined.
+    /// A random value, in hex. If one backup is restored twice, the two clusters have the same `cluster_id`, and this value tells
+    /// them apart (rule P1 in docs/protocol.md). It is empty if this node joined an existing cluster.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) nonce: String,
     /// Host name or address that others reach this node at.
@@ -70,23 +74,27 @@ impl NodeFile {
     }
 }
 
-/// Builds the error with which a removed node exits. If the removal is certain, also writes the `removed`
-/// marker.
-pub(crate) fn removal_failure(node: NodeId, source: &RemovalSource, dir: &DataDir) -> Failure {
+/// Builds the error with which this node exits when it learns that it was removed from the cluster.
+///
+/// If the removal is certain, this also writes [`REMOVED_MARKER`]. It is not certain for `LeftBehind`, where some nodes report
+/// the removal but this node cannot reach a quorum to confirm it. Those nodes might have been *recovered* without this node:
+/// forced to continue as a smaller cluster after they had lost their quorum.
+pub(crate) fn removal_failure(node: NodeId, source: &RemovalReason, dir: &DataDir) -> Failure {
     match source {
-        RemovalSource::Removed(reason) => {
+        RemovalReason::Removed(reason) => {
             DataDir::mark_removed(dir.path(), reason);
-            removed(node.0, reason)
+            node_was_removed_failure(node.0, reason)
         }
-        RemovalSource::LeftBehind(reporting_nodes) => Failure::saying(
+        RemovalReason::LeftBehind(reporting_nodes) => Failure::from_message(
             Code::Removed,
             format!(
                 "node {node} has no quorum: {} were recovered without it and report it as removed, and no other member answers",
                 format_nodes(reporting_nodes)
             ),
             format!(
-                "if that is the cluster to keep, join again with a new token and an empty --data-dir. This directory may \
-                 hold data that the other cluster lacks: keep it, start the former members, or recover it alone with \
+                "if you want to use the recovered cluster, join again with a new token and an empty --data-dir. Do not delete \
+                 this directory, because it might hold data that the recovered cluster lacks. To use that data, start the \
+                 former members, or recover this node alone by running \
                  `stratavored recover --accept-loss --lost-quorum --data-dir {}`",
                 dir.path().display()
             ),
@@ -94,12 +102,12 @@ pub(crate) fn removal_failure(node: NodeId, source: &RemovalSource, dir: &DataDi
     }
 }
 
-/// The error shown when the node was removed.
-pub(crate) fn removed(node: u64, reason: &str) -> Failure {
-    Failure::saying(
+/// Builds the error for a node whose removal is certain.
+pub(crate) fn node_was_removed_failure(node: u64, reason: &str) -> Failure {
+    Failure::from_message(
         Code::Removed,
         format!("node {node} was removed from its cluster: {reason}"),
-        "join again with a new token and an empty --data-dir; this one can be deleted",
+        "join again with a new token and an empty --data-dir; the old data directory can be deleted",
     )
 }
 
@@ -114,50 +122,52 @@ impl DataDir {
     /// Creates the directory if it is missing and locks it for `init`.
     ///
     /// # Errors
-    /// [`Code::Conflict`] when it holds a node, an agent or a half-finished `init`, or another process uses it.
+    /// [`Code::Conflict`] if the directory holds the files of a node, of a host agent or of an interrupted `init`, or if
+    /// another process uses it.
     pub(crate) fn create(path: &Path) -> Result<Self, Failure> {
         stratavore_certs::files::create_private_dir(path)
             .map_err(|error| Failure::generic(&format!("cannot make {}", path.display()), &error))?;
         let data_dir = Self::lock(path)?;
         data_dir.refuse_existing_node()?;
         if let Some(found) = RESERVED_NAMES.iter().find(|name| path.join(name).exists()) {
-            return Err(Failure::saying(
+            return Err(Failure::from_message(
                 Code::Conflict,
                 format!(
                     "{} is not empty: it holds {found}, left by an agent or an interrupted init",
                     path.display()
                 ),
-                "choose an empty directory, or remove this one if nothing in it is needed",
+                "choose an empty directory, or delete this directory if nothing in it is needed",
             ));
         }
         Ok(data_dir)
     }
 
     fn refuse_existing_node(&self) -> Result<(), Failure> {
-        let Some(existing) = self.node_file()? else { return Ok(()) };
+        let Some(existing) = self.read_node_file()? else { return Ok(()) };
         let path = self.path.display();
-        Err(Failure::saying(
+        Err(Failure::from_message(
             Code::Conflict,
             format!("{path} already holds node {} of cluster {}", existing.node_id, existing.cluster_id),
             format!("start it with `stratavored run --data-dir {path}`, or choose an empty directory"),
         ))
     }
 
-    /// Creates the directory if it is missing and locks it for `join`. An interrupted join is restarted with the private key that it
-    /// had, because the single-use join token may already be spent for that key.
+    /// Creates the directory if it is missing and locks it for `join`. After an interrupted join, the private key in `pki/` is
+    /// kept. The join token, the secret that admits this node, can register only one key, and the interrupted join might already
+    /// have registered this one.
     ///
     /// # Errors
     /// As [`DataDir::create`].
     pub(crate) fn create_joining(path: &Path) -> Result<Self, Failure> {
-        if !path.join(JOINING).exists() {
+        if !path.join(JOINING_MARKER).exists() {
             let data_dir = Self::create(path)?;
-            stratavore_certs::files::write_public(&path.join(JOINING), b"")
+            stratavore_certs::files::write_public(&path.join(JOINING_MARKER), b"")
                 .map_err(|error| Failure::generic(&format!("cannot write in {}", path.display()), &error))?;
             return Ok(data_dir);
         }
         let data_dir = Self::lock(path)?;
         data_dir.refuse_existing_node()?;
-        // An interrupted join may have created the databases without `node.json`. They are still empty.
+        // An interrupted join might have created the databases without `node.json`. They are still empty.
         for name in ["raft-log", "state"] {
             match fs::remove_dir_all(path.join(name)) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -166,7 +176,7 @@ impl DataDir {
                 _ => {}
             }
         }
-        // This file records how far the Raft log has been synced, so it goes with the log.
+        // This file records how far the Raft log has been synced, so it must be deleted with the log.
         fs::remove_file(path.join("high-water-mark")).ok();
         Ok(data_dir)
     }
@@ -174,24 +184,26 @@ impl DataDir {
     /// Completes a join by writing `node.json` and removing the marker.
     ///
     /// # Errors
-    /// The file system refused.
+    /// Fails if `node.json` cannot be written.
     pub(crate) fn finish_join(&self, node: &NodeFile) -> Result<(), Failure> {
         self.write_node_file(node)?;
-        // A leftover marker is harmless, because a directory with `node.json` is never joined again.
-        fs::remove_file(self.path.join(JOINING)).ok();
+        // A leftover marker is harmless, because `join` refuses any directory that has `node.json`.
+        fs::remove_file(self.path.join(JOINING_MARKER)).ok();
         Ok(())
     }
 
-    /// Remembers that the cluster has removed this node.
+    /// Writes [`REMOVED_MARKER`] into the data directory at `path`.
     pub(crate) fn mark_removed(path: &Path, reason: &str) {
-        if let Err(error) = stratavore_certs::files::write_public(&path.join(REMOVED), reason.as_bytes()) {
+        if let Err(error) =
+            stratavore_certs::files::write_public(&path.join(REMOVED_MARKER), reason.as_bytes())
+        {
             tracing::warn!(%error, "the removal was not recorded; the next start will learn it from the cluster");
         }
     }
 
     fn refuse_removed(&self, node: &NodeFile) -> Result<(), Failure> {
-        let Ok(reason) = fs::read_to_string(self.path.join(REMOVED)) else { return Ok(()) };
-        Err(removed(node.node_id, &reason))
+        let Ok(reason) = fs::read_to_string(self.path.join(REMOVED_MARKER)) else { return Ok(()) };
+        Err(node_was_removed_failure(node.node_id, &reason))
     }
 
     /// Locks a directory that `init` or `join` has completed.
@@ -202,13 +214,13 @@ impl DataDir {
         if !path.join("node.json").exists() {
             if path.join("agent.json").exists() {
                 let message = format!("{} belongs to an agent", path.display());
-                return Err(Failure::saying(
+                return Err(Failure::from_message(
                     Code::Usage,
                     message,
-                    "name the directory of a node with --data-dir",
+                    "pass a node's data directory as --data-dir",
                 ));
             }
-            return Err(Failure::saying(
+            return Err(Failure::from_message(
                 Code::Usage,
                 format!("{} holds no node", path.display()),
                 format!(
@@ -218,15 +230,15 @@ impl DataDir {
             ));
         }
         let data_dir = Self::lock(path)?;
-        let Some(node) = data_dir.node_file()? else {
-            return Err(Failure::saying(
+        let Some(node) = data_dir.read_node_file()? else {
+            return Err(Failure::from_message(
                 Code::Generic,
                 format!("{} vanished", path.join("node.json").display()),
                 "",
             ));
         };
         if node.format > FORMAT {
-            return Err(Failure::saying(
+            return Err(Failure::from_message(
                 Code::Usage,
                 format!("{} has format {}, this program knows {FORMAT}", path.display(), node.format),
                 "start the newer version of stratavored",
@@ -243,10 +255,10 @@ impl DataDir {
             lock.map_err(|error| Failure::generic(&format!("cannot open {}", file.display()), &error))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: lock }),
-            Err(TryLockError::WouldBlock) => Err(Failure::saying(
+            Err(TryLockError::WouldBlock) => Err(Failure::from_message(
                 Code::Conflict,
                 format!("{} is in use by another stratavored", path.display()),
-                "stop that process first, or give this one its own --data-dir",
+                "stop that process first, or use a different --data-dir",
             )),
             Err(TryLockError::Error(error)) => {
                 Err(Failure::generic(&format!("cannot lock {}", file.display()), &error))
@@ -255,7 +267,7 @@ impl DataDir {
     }
 
     /// Reads `node.json`. Returns `None` if it does not exist.
-    fn node_file(&self) -> Result<Option<NodeFile>, Failure> {
+    fn read_node_file(&self) -> Result<Option<NodeFile>, Failure> {
         let path = self.path.join("node.json");
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
@@ -263,19 +275,19 @@ impl DataDir {
             Err(error) => return Err(Failure::generic(&format!("cannot read {}", path.display()), &error)),
         };
         serde_json::from_str(&text).map(Some).map_err(|error| {
-            Failure::saying(
+            Failure::from_message(
                 Code::Corrupt,
                 format!("{} cannot be read: {error}", path.display()),
-                "restore this file from a copy; the node's identity is in it and in pki/node.crt",
+                "restore this file from a copy; this file and pki/node.crt hold the node's identity",
             )
         })
     }
 
-    /// Writes `node.json`. This is the last step of creating a node, and is repeated when its address
+    /// Writes `node.json`. This is the last step of creating a node, and is repeated when the node's address
     /// changes.
     ///
     /// # Errors
-    /// The file system refused.
+    /// Fails if `node.json` cannot be written.
     pub(crate) fn write_node_file(&self, node: &NodeFile) -> Result<(), Failure> {
         let path = self.path.join("node.json");
         let text = serde_json::to_vec_pretty(node)
@@ -294,17 +306,17 @@ impl DataDir {
             .map_err(|error| Failure::generic("cannot store the node's certificate", &error))
     }
 
-    /// The node's certificate and key, which must be those of `node`.
+    /// Loads the certificate and key from `pki/`, and checks that they belong to `node`.
     ///
     /// # Errors
     /// [`Code::Conflict`] when they belong to another node or cluster.
-    pub(crate) fn credentials(&self, node: &NodeFile) -> Result<Credentials, Failure> {
+    pub(crate) fn load_credentials(&self, node: &NodeFile) -> Result<Credentials, Failure> {
         let pki = self.path.join("pki");
         let credentials = Credentials::load(&pki, PKI_NAME).map_err(|error| {
-            Failure::saying(
+            Failure::from_message(
                 Code::Corrupt,
-                format!("cannot use the certificate in {}: {}", pki.display(), chain(&error)),
-                "restore this directory from a copy, readable by this user only; the node's identity is in it",
+                format!("cannot use the certificate in {}: {}", pki.display(), format_error_chain(&error)),
+                "restore this directory from a copy, and make it readable by this user only; it holds the node's identity",
             )
         })?;
         let expected = format!("spiffe://{}/node/{}", node.cluster_id, node.node_id);
@@ -312,7 +324,7 @@ impl DataDir {
         if found == expected {
             return Ok(credentials);
         }
-        Err(Failure::saying(
+        Err(Failure::from_message(
             Code::Conflict,
             format!("{} holds the certificate of {found}, but node.json says {expected}", pki.display()),
             "do not mix data directories: give each node its own",
@@ -324,22 +336,22 @@ impl DataDir {
 mod tests {
     use super::*;
 
-    fn node_file() -> NodeFile {
+    fn sample_node_file() -> NodeFile {
         let ports = Ports { grpc: 1, quic: 2, raft: 3, join: 4, metrics: 5 };
         NodeFile::new("0123456789abcdef".parse().unwrap(), NodeId(1), &[7; 16], "127.0.0.1".into(), ports)
     }
 
     #[test]
-    fn a_directory_serves_one_process_at_a_time() {
+    fn only_one_process_can_use_a_directory_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
         let first = DataDir::create(dir.path()).unwrap();
         let second = DataDir::create(dir.path()).unwrap_err();
         assert_eq!(second.code, Code::Conflict);
         assert!(second.message().contains("in use"), "{second}");
-        first.write_node_file(&node_file()).unwrap();
+        first.write_node_file(&sample_node_file()).unwrap();
         drop(first);
-        let (_open, read) = DataDir::open(dir.path()).unwrap();
-        assert_eq!(read, node_file());
+        let (_data_dir, loaded) = DataDir::open(dir.path()).unwrap();
+        assert_eq!(loaded, sample_node_file());
     }
 
     #[test]
@@ -350,7 +362,7 @@ mod tests {
         assert!(DataDir::open(dir.path()).unwrap_err().message().contains("agent"));
         assert_eq!(DataDir::create(dir.path()).unwrap_err().code, Code::Conflict);
         fs::remove_file(dir.path().join("agent.json")).unwrap();
-        DataDir::create(dir.path()).unwrap().write_node_file(&node_file()).unwrap();
+        DataDir::create(dir.path()).unwrap().write_node_file(&sample_node_file()).unwrap();
         let again = DataDir::create(dir.path()).unwrap_err();
         assert!(again.message().contains("already holds node 1"), "{again}");
     }
@@ -362,7 +374,7 @@ mod tests {
         let damaged = DataDir::open(dir.path()).unwrap_err();
         assert_eq!(damaged.code, Code::Corrupt);
         assert!(damaged.message().contains("node.json"));
-        let newer = NodeFile { format: FORMAT + 1, ..node_file() };
+        let newer = NodeFile { format: FORMAT + 1, ..sample_node_file() };
         fs::write(dir.path().join("node.json"), serde_json::to_vec(&newer).unwrap()).unwrap();
         assert!(DataDir::open(dir.path()).unwrap_err().message().contains("format 2"));
     }

@@ -17,7 +17,7 @@ use crate::program::data_dir::{DataDir, NodeFile, Ports};
 use crate::program::exit::{Code, Failure};
 use crate::program::storage;
 
-/// The first node's number.
+/// The first node's id.
 const FIRST_NODE: NodeId = NodeId(1);
 
 /// The first user's name.
@@ -34,14 +34,15 @@ pub struct Initialized {
     pub addresses: NodeAddresses,
 }
 
-/// Creates a cluster in `data_dir`.
+/// Creates a cluster in `data_dir`. `advertise` is the address at which others will reach this node.
 ///
 /// # Errors
-/// The directory is in use or not empty, or the disk refuses.
+/// Fails if a port is 0, if the directory is in use or not empty, or if a file cannot be written.
 pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Result<Initialized, Failure> {
+    // A new node has no ports saved from an earlier start.
     let recorded_ports = None;
-    let ports = address::ports(config, advertise.port, recorded_ports);
-    refuse_zero(ports)?;
+    let ports = address::choose_ports(config, advertise.port, recorded_ports);
+    refuse_port_zero(ports)?;
     let dir = DataDir::create(data_dir)?;
     let key_material = KeyMaterial::new(&advertise.host, ports)?;
     dir.save_credentials(&key_material.node)?;
@@ -51,7 +52,7 @@ pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Re
         request_id: None,
         at: id::now(),
         term: None,
-        command: Command::InitCluster(Box::new(key_material.command(config)?)),
+        command: Command::InitCluster(Box::new(key_material.build_init_command(config)?)),
     };
     let params = BootstrapParams {
         node_id: FIRST_NODE,
@@ -59,9 +60,9 @@ pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Re
         raft_address: key_material.addresses.raft.clone(),
         first,
     };
-    stratavore_raft::bootstrap(dir.path(), params).await.map_err(|error| storage::failure(&error))?;
+    stratavore_raft::bootstrap(dir.path(), params).await.map_err(|error| storage::open_failure(&error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
-    key_material.save_admin(&admin_file)?;
+    key_material.save_admin_context(&admin_file)?;
     dir.write_node_file(&NodeFile::new(
         key_material.cluster,
         FIRST_NODE,
@@ -79,7 +80,7 @@ pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Re
 /// The ids, keys and certificates of the new cluster.
 struct KeyMaterial {
     cluster: ClusterId,
-    /// Random bytes that tell this cluster from a copy that is later restored from its backup.
+    /// Random bytes that distinguish this cluster from any cluster that is later restored from its backup.
     nonce: [u8; 16],
     ca: Ca,
     node: Credentials,
@@ -96,24 +97,25 @@ impl KeyMaterial {
         let issue = || {
             let ca = Ca::generate(cluster.as_str(), now_s)?;
             let node = Identity::Node { cluster: cluster.to_string(), id: FIRST_NODE.0 };
-            let node = certified(&ca, &node, &server_names(host), now_s)?;
+            let node = generate_credentials(&ca, &node, &server_names(host), now_s)?;
             let admin = Identity::User { cluster: cluster.to_string(), name: ADMIN.to_owned() };
-            let admin = certified(&ca, &admin, &[], now_s)?;
+            let admin = generate_credentials(&ca, &admin, &[], now_s)?;
             Ok((ca, node, admin))
         };
         let (ca, node, admin) = issue()
             .map_err(|error: stratavore_certs::Error| Failure::generic("cannot make certificates", &error))?;
-        Ok(Self { cluster, nonce, ca, node, admin, addresses: address::advertised(host, ports) })
+        Ok(Self { cluster, nonce, ca, node, admin, addresses: address::advertised_addresses(host, ports) })
     }
 
-    /// The command that creates the cluster's state. An `spki` is the hash of a public key.
-    fn command(&self, config: &Config) -> Result<InitCluster, Failure> {
+    /// Builds the command that creates the cluster's replicated state. The `_spki` fields hold hashes of public keys.
+    fn build_init_command(&self, config: &Config) -> Result<InitCluster, Failure> {
         let admin: UserName =
             ADMIN.parse().map_err(|error| Failure::generic("the admin's name is not valid", &error))?;
         Ok(InitCluster {
             cluster: self.cluster,
             nonce: self.nonce,
-            lease: config.lease.numbers(),
+            // Hosts, the machines that run the cluster's work, renew a lease to show that they are alive. This sets its timing.
+            lease: config.lease.to_settings(),
             ca_cert_der: self.ca.certificate_der().to_vec(),
             ca_key_der: SecretBytes::new(self.ca.key_pkcs8_der().to_vec()),
             node: FIRST_NODE,
@@ -122,13 +124,14 @@ impl KeyMaterial {
             node_version: env!("CARGO_PKG_VERSION").to_owned(),
             admin,
             admin_spki: self.admin.spki().0,
+            // The cluster version selects the features in force. A new cluster starts at the newest one that this node supports.
             version: stratavore_model::NEWEST_CLUSTER_VERSION,
             node_max_version: stratavore_model::NEWEST_CLUSTER_VERSION,
         })
     }
 
-    /// Writes a file with one context (a saved login) for the first user.
-    fn save_admin(&self, path: &Path) -> Result<(), Failure> {
+    /// Writes a file with one *context*: the address and credentials with which the CLI connects as the first user.
+    fn save_admin_context(&self, path: &Path) -> Result<(), Failure> {
         let context = Context {
             cluster_id: self.cluster.to_string(),
             user: ADMIN.to_owned(),
@@ -146,8 +149,9 @@ impl KeyMaterial {
     }
 }
 
-/// Generates a key and has `ca` certify it. `names` are the host names and addresses that the certificate is valid for.
-pub(crate) fn certified(
+/// Generates a key pair, and a certificate for it that is signed by `ca`. `names` are the host names and addresses that the
+/// certificate is valid for.
+pub(crate) fn generate_credentials(
     ca: &Ca,
     identity: &Identity,
     names: &[String],
@@ -158,11 +162,11 @@ pub(crate) fn certified(
     Credentials::new(ca.certificate_der(), &certificate, key)
 }
 
-/// Refuses port 0, which means "any free port", because others must know which ports to dial.
-pub(crate) fn refuse_zero(ports: Ports) -> Result<(), Failure> {
+/// Refuses port 0, which means "any free port", because other nodes, hosts and clients must know which ports to connect to.
+pub(crate) fn refuse_port_zero(ports: Ports) -> Result<(), Failure> {
     let Ports { grpc, quic, raft, join, metrics } = ports;
     if [grpc, quic, raft, join, metrics].contains(&0) {
-        return Err(Failure::saying(
+        return Err(Failure::from_message(
             Code::Usage,
             "port 0 cannot be advertised",
             "name the ports that others should connect to",

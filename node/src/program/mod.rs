@@ -1,49 +1,52 @@
-//! The entry point of `stratavored`: it parses the arguments, runs one command and returns an exit code.
+//! The entry point of `stratavored`, the program that runs a cluster node. It parses the arguments, runs one command and returns
+//! an exit code.
 //!
-//! This code is in the library instead of `main.rs` because the library is compiled on all cores, and the
-//! binary on one.
+//! This code is in the library instead of `main.rs` to shorten builds: the compiler uses all CPU cores for the library, but only
+//! one core for the binary.
 
 pub mod args;
 pub(crate) mod data_dir;
 pub mod exit;
 pub mod init;
 pub mod join;
+pub(crate) mod lost_quorum_check;
 pub mod recover;
 pub mod restore;
 pub mod run;
 pub(crate) mod storage;
-pub(crate) mod survivors;
 
 use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
 use rustix::process::{Resource, Rlimit, setrlimit};
-use stratavore_settings::{Loaded, chain, log, owner, threads, tilde};
+use stratavore_settings::{Loaded, format_error_chain, log, owner, threads, tilde};
 
-use crate::address::reachable::warn_of_loopback;
-use crate::config::{Config, check_agent};
+use crate::address::reachable::warn_if_loopback;
+use crate::config::{Config, check_host_agent_config};
 use crate::history::check;
-use crate::program::args::{Args, Command, ConfigCommand, Shared};
+use crate::program::args::{Args, Command, CommonOptions, ConfigCommand};
 use crate::program::exit::{Code, Failure};
 use crate::server::Options;
 
 /// Runs the process.
 #[must_use]
 pub fn main() -> ExitCode {
-    refuse_core_dumps();
+    disable_core_dumps();
     // These are the arguments of the process, with `~` in paths expanded.
-    let args = Args::parse_from(tilde::arguments());
+    let args = Args::parse_from(tilde::expanded_arguments());
     let runs_node = matches!(args.command, Some(Command::Run { .. }));
     let result = match &args.command {
         Some(Command::Run { data_dir, .. } | Command::Recover { data_dir, .. }) => {
-            // If root runs the command, the files that it creates are given to the owner of `node.json` afterwards.
-            owner::keeping(&data_dir.clone(), "node.json", || execute(args))
+            // If root runs the command, the node's usual Unix user must still be able to use the new files. They are therefore
+            // given afterwards to the owner of `node.json`, a file that every node has in its data directory.
+            owner::with_ownership_preserved(&data_dir.clone(), "node.json", || execute(args))
         }
         _ => execute(args),
     };
     match result {
         Ok(()) => {
+            // `finish` writes a last text, here none, and flushes the log.
             log::finish("");
             ExitCode::SUCCESS
         }
@@ -58,9 +61,9 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Disables core dumps, because a node holds the CA's private key in memory. The limit must be 1, not 0: only
-/// that value stops the kernel from piping a dump to a handler program.
-fn refuse_core_dumps() {
+/// Disables core dumps, because a node holds the CA's private key in memory. The size limit is set to 1 byte instead of 0,
+/// because only a limit of 1 also stops the kernel from piping a dump to a handler program.
+fn disable_core_dumps() {
     setrlimit(Resource::Core, Rlimit { current: Some(1), maximum: Some(1) }).ok();
 }
 
@@ -69,23 +72,25 @@ fn execute(args: Args) -> Result<(), Failure> {
     // `shared` holds the options that every command takes, such as the sources of the configuration.
     if config_check {
         let mut loaded = Config::load(shared.sources())?;
-        loaded.warnings.extend(check_agent(shared.sources())?);
+        // The configuration also has sections for the host agent, the daemon that runs the cluster's commands on a machine.
+        loaded.warnings.extend(check_host_agent_config(shared.sources())?);
         let config = print_warnings(loaded).value;
-        check_threads()?;
-        // A report on the configured Postgres and RabbitMQ servers.
-        let servers = runtime()?.block_on(check::servers(&config))?;
-        return print(&format!("the configuration is valid\n{servers}"));
+        check_thread_limit()?;
+        // Also check the configured Postgres and RabbitMQ servers.
+        let servers_report = build_runtime()?.block_on(check::check_servers(&config))?;
+        return print(&format!("the configuration is valid\n{servers_report}"));
     }
     match command {
-        None => Err(Failure::saying(Code::Usage, "no command was given", "see `stratavored --help`")),
+        None => Err(Failure::from_message(Code::Usage, "no command was given", "see `stratavored --help`")),
         Some(Command::Version) => print(concat!("stratavored ", env!("CARGO_PKG_VERSION"), "\n")),
         Some(Command::Config { command: ConfigCommand::Show { source } }) => {
             print(&print_warnings(Config::load(shared.sources())?).show(source))
         }
+        // In all commands, `advertise` is the address at which others reach this node.
         Some(Command::Init { data_dir, advertise }) => {
             let config = load_config(&shared)?;
-            warn_of_loopback(&config, &advertise.host);
-            let created = runtime()?.block_on(init::init(&data_dir, &advertise, &config))?;
+            warn_if_loopback(&config, &advertise.host);
+            let created = build_runtime()?.block_on(init::init(&data_dir, &advertise, &config))?;
             print(&format!(
                 "cluster {} is ready\nrun: stratavored run --data-dir {}\nadmin context: {}\n",
                 created.cluster_id,
@@ -95,9 +100,9 @@ fn execute(args: Args) -> Result<(), Failure> {
         }
         Some(Command::Join { data_dir, server, token_file, advertise }) => {
             let config = load_config(&shared)?;
-            warn_of_loopback(&config, &advertise.host);
-            let request = join::Request { servers: server, token: read_token(&token_file)?, advertise };
-            let joined = runtime()?.block_on(join::join(&data_dir, request, &config))?;
+            warn_if_loopback(&config, &advertise.host);
+            let request = join::Request { servers: server, token: read_join_token(&token_file)?, advertise };
+            let joined = build_runtime()?.block_on(join::join(&data_dir, request, &config))?;
             print(&format!(
                 "joined cluster {} as node {}\nrun: stratavored run --data-dir {}\n",
                 joined.cluster_id,
@@ -107,29 +112,35 @@ fn execute(args: Args) -> Result<(), Failure> {
         }
         Some(Command::Run { data_dir, advertise, peers }) => {
             let config = load_config(&shared)?;
-            runtime()?.block_on(run::run(Options { data_dir, config, advertise, peers }))
+            build_runtime()?.block_on(run::run(Options { data_dir, config, advertise, peers }))
         }
         Some(Command::Recover { data_dir, lost_quorum, .. }) => {
+            // This command needs the configuration only to set up logging.
             load_config(&shared)?;
-            let recovered = runtime()?.block_on(recover::recover_accept_loss(&data_dir, lost_quorum))?;
+            // Recovery lets the node continue, although acknowledged changes may be lost. The user accepts that with
+            // `--accept-loss`. `lost_quorum` is true if most voters are permanently gone and this node must continue alone.
+            let recovered =
+                build_runtime()?.block_on(recover::recover_accepting_data_loss(&data_dir, lost_quorum))?;
             print(&recovered.to_string())
         }
         Some(Command::Restore { data_dir, from, advertise, removed_keys, incarnation }) => {
             let config = load_config(&shared)?;
+            // `removed_keys` is a file that lists the keys of users, hosts and nodes that were removed after the backup. The
+            // incarnation is a number that each restore or recovery raises.
             let request =
                 restore::Request { file: from, advertise, removed_keys, incarnation_min: incarnation };
-            let restored = runtime()?.block_on(restore::restore(&data_dir, request, &config))?;
+            let restored = build_runtime()?.block_on(restore::restore(&data_dir, request, &config))?;
             print(&restored.to_string())
         }
     }
 }
 
 /// Loads the configuration and sets up logging from it.
-fn load_config(shared: &Shared) -> Result<Config, Failure> {
+fn load_config(shared: &CommonOptions) -> Result<Config, Failure> {
     let Loaded { value: config, warnings, .. } = Config::load(shared.sources())?;
-    check_threads()?;
-    log::init(&config.log.quieter(&QUIET)).map_err(|error| {
-        Failure::saying(Code::Usage, error.to_string(), "correct log.level or log.format")
+    check_thread_limit()?;
+    log::init(&config.log.with_library_levels(&LIBRARY_LOG_LEVELS)).map_err(|error| {
+        Failure::from_message(Code::Usage, error.to_string(), "correct log.level or log.format")
     })?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(config)
@@ -145,25 +156,25 @@ fn print_warnings(loaded: Loaded<Config>) -> Loaded<Config> {
 
 /// Checks that the process may start enough threads: one per core for the runtime, and about sixteen for
 /// logging, storage and search.
-fn check_threads() -> Result<(), Failure> {
-    threads::check_room(std::thread::available_parallelism().map_or(1, usize::from) + 16)
+fn check_thread_limit() -> Result<(), Failure> {
+    threads::check_can_spawn(std::thread::available_parallelism().map_or(1, usize::from) + 16)
 }
 
-/// Log levels for libraries that warn about normal events, such as a single voter's election or a message that
-/// RabbitMQ returns. Their real failures reach this program as errors, which it logs itself.
-const QUIET: [(&str, &str); 3] = [("openraft", "error"), ("lapin", "off"), ("sqlx", "error")];
+/// Stricter log levels for libraries that warn about normal events, such as an election in a cluster with one voter, or RabbitMQ
+/// returning a message to its sender. When these libraries really fail, they return an error, and this program logs it.
+const LIBRARY_LOG_LEVELS: [(&str, &str); 3] = [("openraft", "error"), ("lapin", "off"), ("sqlx", "error")];
 
-fn read_token(file: &std::path::Path) -> Result<stratavore_certs::JoinToken, Failure> {
+fn read_join_token(file: &std::path::Path) -> Result<stratavore_certs::JoinToken, Failure> {
     stratavore_certs::JoinToken::read(file).map_err(|error| {
-        Failure::saying(
+        Failure::from_message(
             Code::Usage,
-            format!("cannot use the token in {}: {}", file.display(), chain(&error)),
-            "make one with `stratavore token create --role node` and store it in a file, or pass `-` and type it",
+            format!("cannot use the token in {}: {}", file.display(), format_error_chain(&error)),
+            "run `stratavore token create --role node` and store the token in a file, or pass `-` as the file and type the token",
         )
     })
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+fn build_runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -1,8 +1,11 @@
-//! `stratavored restore`: creates a one-node cluster from a backup. The node has a new id and key, and the
-//! old nodes are removed.
+//! `stratavored restore`: creates a one-node cluster from a backup. The node has a new id and key, and the old nodes are removed.
 //!
-//! The *incarnation* is a counter that is part of the id of every event and of every start of a runner. A restore
-//! raises it, so that new ids cannot collide with those issued after the backup (rules P1, P30 in docs/protocol.md).
+//! - An *agent* is the host agent: the daemon on each host that connects to a node and starts *runners*, the commands that the
+//!   cluster runs. A *pending* runner waits to be assigned to a host.
+//! - Agents accept only nodes whose keys they know. A backup therefore normally contains a *reserved* node id and key, which were
+//!   announced to the agents in advance for the node of a future restore.
+//! - The *incarnation* is a counter that is part of the id of every event and of every start of a runner. A restore raises it, so
+//!   that new ids cannot collide with those issued after the backup (rules P1, P30 in docs/protocol.md).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,8 +20,8 @@ use stratavore_model::{
     TokenId, UserName,
 };
 use stratavore_raft::{BackupError, BackupHeader, ReservedNode, RestoreParams};
-use stratavore_settings::chain;
 use stratavore_settings::context::{Context, Contexts};
+use stratavore_settings::format_error_chain;
 
 use crate::address::{self, Advertise};
 use crate::config::{Config, daemon};
@@ -27,22 +30,24 @@ use crate::identity::removed_keys::{self, RemovedKey};
 use crate::link::certificate::server_names;
 use crate::program::data_dir::{DataDir, NodeFile, Ports};
 use crate::program::exit::{Code, Failure};
-use crate::program::init::{ADMIN_FILE, certified, refuse_zero};
+use crate::program::init::{ADMIN_FILE, generate_credentials, refuse_port_zero};
 use crate::program::storage;
 
-/// The lifetime of the join tokens that the restore creates. Each is redeemed by the very next entry.
+/// The lifetime of the join tokens that the restore creates. It can be short, because each token is redeemed by the
+/// next Raft log entry.
 const TOKEN_TTL_MS: u64 = 60_000;
 
 /// What was asked for on the command line.
 #[derive(Debug)]
 pub struct Request {
     pub file: PathBuf,
-    /// The address at which others reach the new node. `None` keeps that of the node that made the backup.
+    /// The address at which others reach the new node. `None` means the address of the node that made the backup.
     pub advertise: Option<Advertise>,
-    /// The `removed-keys` file of an old node, so that keys removed after the backup stay removed (rule P30).
+    /// An old node's `removed-keys` file, which lists the public keys that were revoked. With it, keys that were revoked after
+    /// the backup stay revoked (rule P30).
     pub removed_keys: Option<PathBuf>,
-    /// The lowest incarnation to use, or 0. It is needed if the old cluster was restored or recovered again
-    /// after the backup.
+    /// The lowest incarnation to use, or 0 for no minimum. It is needed if the old cluster's incarnation was raised after the
+    /// backup was made.
     pub incarnation_min: u64,
 }
 
@@ -56,9 +61,9 @@ pub struct Restored {
     /// The last Raft index that the backup contains.
     pub index: u64,
     /// Whether the backup had a reserved node key, which agents already trust.
-    pub known_to_agents: bool,
-    /// The number of hosts that must report their runners before the backup's pending runners are placed.
-    pub hosts: usize,
+    pub is_key_known_to_agents: bool,
+    /// The number of hosts in the backup. All of them must report their runners before the backup's pending runners start.
+    pub host_count: usize,
     /// The user name of the new admin.
     pub admin: String,
     /// The file with the new admin's credentials and the node's address.
@@ -68,74 +73,85 @@ pub struct Restored {
 
 impl fmt::Display for Restored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cluster_id, node_id, incarnation, index, admin, hosts, addresses, .. } = self;
+        let Self { cluster_id, node_id, incarnation, index, admin, host_count: hosts, addresses, .. } = self;
         writeln!(
             f,
-            "cluster {cluster_id} is restored up to index {index}: node {node_id}, incarnation {incarnation}"
+            "cluster {cluster_id} is restored up to Raft index {index}: node {node_id}, incarnation {incarnation}"
         )?;
         writeln!(f, "run: stratavored run --data-dir {}", self.data_dir.display())?;
         writeln!(f, "admin context: {} (user {admin})", self.admin_file.display())?;
         writeln!(
             f,
-            "users: their contexts still work; name the node with --cluster {} if it moved",
+            "users: their saved logins (contexts) still work; if the node's address has changed, pass `--cluster {}`",
             addresses.grpc
         )?;
-        writeln!(f, "nodes: never start the old ones again with their old directories; let new ones join")?;
         writeln!(
             f,
-            "hosts: runners that were pending in the backup are not placed until all of its {hosts} have reported their runners"
+            "nodes: never start an old node with its old data directory; let new nodes join instead"
         )?;
         writeln!(
             f,
-            "hosts that joined later show as forgotten: `stratavore-agent join --again` there, with a new token"
+            "hosts: the backup's pending runners wait until all {hosts} host(s) in the backup have reported their runners"
         )?;
-        if self.known_to_agents {
-            writeln!(f, "agents: those that know {} come by themselves", addresses.quic)?;
+        writeln!(
+            f,
+            "hosts that joined after the backup show as `forgotten`: run `stratavore-agent join --again` there with a new token"
+        )?;
+        if self.is_key_known_to_agents {
+            writeln!(f, "agents: those that know the address {} reconnect by themselves", addresses.quic)?;
         } else {
-            writeln!(f, "agents: each has to be told, since the backup has no key that they know")?;
+            writeln!(
+                f,
+                "agents: none will reconnect by itself, because the backup has no node key that they trust"
+            )?;
         }
-        writeln!(f, "agents that do not come: stratavore-agent trust --data-dir D --node {}", addresses.quic)
+        writeln!(
+            f,
+            "for each agent that does not reconnect, run `stratavore-agent trust --data-dir DIR --node {}`",
+            addresses.quic
+        )
     }
 }
 
 /// Restores `request.file` into an empty `data_dir`.
 ///
 /// # Errors
-/// [`Code::Conflict`] for a directory in use, [`Code::Corrupt`] for a damaged backup, [`Code::Usage`] for one that this
-/// program cannot use.
+/// [`Code::Conflict`] for a directory in use, [`Code::Corrupt`] for a damaged backup, [`Code::Usage`] for a backup that this
+/// version of `stratavored` cannot use.
 pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Result<Restored, Failure> {
     let Request { file, advertise, removed_keys: removed_file, incarnation_min } = request;
     let header = stratavore_raft::read_backup_header(&file).map_err(|error| backup_failure(&error))?;
     let removed = removed_file.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
-    let dir = DataDir::create(data_dir).map_err(|failure| with_backup_cluster(failure, &header))?;
+    let dir = DataDir::create(data_dir).map_err(|failure| add_backup_cluster_id(failure, &header))?;
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
-    // The history database may know of later incarnations than the backup does.
-    let unused = crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await;
-    let incarnation_min = incarnation_min.max(unused);
+    // The old cluster might have exported its events to Postgres, and those can have later incarnations than the backup.
+    let first_unused_incarnation =
+        crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await;
+    let incarnation_min = incarnation_min.max(first_unused_incarnation);
     let plan =
         RestorePlan { config: config.clone(), advertise, nonce, incarnation_min, removed: removed.clone() };
-    let (restored, key_material) =
+    let (restored, identities) =
         stratavore_raft::restore_from_file(&file, dir.path(), move |header, state| {
-            plan.decide(header, state)
+            plan.prepare(header, state)
         })
         .await
         .map_err(|error| backup_failure(&error))?;
-    dir.save_credentials(&key_material.node)?;
+    dir.save_credentials(&identities.node)?;
     removed_keys::create(dir.path(), &removed)
         .map_err(|error| Failure::generic("cannot save the list of removed keys", &error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
-    key_material.save_admin(&admin_file)?;
-    let Location { host, ports, addresses } = key_material.location;
-    dir.write_node_file(&NodeFile::new(key_material.cluster, key_material.id, &nonce, host, ports))?;
+    identities.save_admin(&admin_file)?;
+    let Location { host: host_name, ports, addresses } = identities.location;
+    dir.write_node_file(&NodeFile::new(identities.cluster, identities.node_id, &nonce, host_name, ports))?;
     Ok(Restored {
-        cluster_id: key_material.cluster.to_string(),
+        cluster_id: identities.cluster.to_string(),
         data_dir: data_dir.to_owned(),
-        node_id: key_material.id.0,
+        node_id: identities.node_id.0,
         incarnation: restored.incarnation,
         index: restored.backup.index,
-        known_to_agents: restored.backup.reserved.is_some(),
-        hosts: key_material.hosts,
-        admin: key_material.admin_name.to_string(),
+        is_key_known_to_agents: restored.backup.reserved.is_some(),
+        host_count: identities.host_count,
+        admin: identities.admin_name.to_string(),
         admin_file,
         addresses,
     })
@@ -145,68 +161,77 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
 struct RestorePlan {
     config: Config,
     advertise: Option<Advertise>,
-    /// A random value that distinguishes the new incarnation from any other with the same number.
+    /// Random bytes that are stored with the incarnation. Two restores of one backup can reach the same incarnation, and these
+    /// bytes tell the two resulting clusters apart.
     nonce: [u8; 16],
     incarnation_min: u64,
     removed: Vec<RemovedKey>,
 }
 
-/// The ids, keys and certificates of the new node and the new admin.
-struct KeyMaterial {
+/// The ids, keys and certificates of the new node and the new admin, and other facts that `restore` needs once the data is
+/// written.
+struct NewIdentities {
     cluster: ClusterId,
-    id: NodeId,
+    node_id: NodeId,
     location: Location,
     node: Credentials,
     admin_name: UserName,
     admin: Credentials,
     /// The number of hosts in the backup that are not removed.
-    hosts: usize,
+    host_count: usize,
 }
 
 impl RestorePlan {
     /// Chooses the restored cluster's node and admin. The node gets the id and key that the backup reserved
     /// for it, or else the next id and a new key. The admin is a new user, because the credentials of the
     /// existing users may be lost.
-    fn decide(self, header: &BackupHeader, state: &State) -> Result<(RestoreParams, KeyMaterial), String> {
-        let key_material = self.key_material(header, state).map_err(|error| chain(&*error))?;
+    fn prepare(self, header: &BackupHeader, state: &State) -> Result<(RestoreParams, NewIdentities), String> {
+        let identities =
+            self.create_identities(header, state).map_err(|error| format_error_chain(&*error))?;
         let params = RestoreParams {
-            node_id: key_material.id,
-            cluster_id: Some(key_material.cluster),
-            raft_address: key_material.location.addresses.raft.clone(),
+            node_id: identities.node_id,
+            cluster_id: Some(identities.cluster),
+            raft_address: identities.location.addresses.raft.clone(),
             nonce: self.nonce,
             incarnation_min: self.incarnation_min,
-            at: id::now(),
-            follow_up_entries: self.entries(state, &key_material).map_err(|error| chain(&*error))?,
+            now: id::now(),
+            follow_up_entries: self
+                .follow_up_entries(state, &identities)
+                .map_err(|error| format_error_chain(&*error))?,
         };
-        Ok((params, key_material))
+        Ok((params, identities))
     }
 
-    /// Chooses the new node's host and ports. Agents dial the addresses that they know, so the default is the
-    /// address of the node that made the backup, and a host that had an old node keeps that node's ports.
-    fn location(&self, header: &BackupHeader, state: &State) -> Result<Location, AnyError> {
-        let mut old: Vec<_> = state.nodes().filter(|node| !node.removed).collect();
+    /// Chooses the new node's host name and ports. Agents dial the addresses that they already know, so the default is the
+    /// address of the node that made the backup. If `--advertise` names the machine of any old node, that node's ports are the
+    /// default.
+    fn choose_location(&self, header: &BackupHeader, state: &State) -> Result<Location, AnyError> {
+        let mut old_nodes: Vec<_> = state.nodes().filter(|node| !node.removed).collect();
         // The node that made the backup comes first.
-        old.sort_by_key(|node| node.id != header.node_id);
-        let mut old = old.into_iter().filter_map(|node| host_and_ports(&node.addresses));
-        let (host, known) = match &self.advertise {
-            Some(advertise) => (advertise.host.clone(), old.find(|(host, _)| *host == advertise.host)),
+        old_nodes.sort_by_key(|node| node.id != header.node_id);
+        let mut old_addresses = old_nodes.into_iter().filter_map(|node| host_and_ports(&node.addresses));
+        let (host, old_address) = match &self.advertise {
+            Some(advertise) => {
+                (advertise.host.clone(), old_addresses.find(|(host, _)| *host == advertise.host))
+            }
             None => {
-                let found = old.next().ok_or("the backup names no address; pass --advertise HOST")?;
-                (found.0.clone(), Some(found))
+                let first =
+                    old_addresses.next().ok_or("the backup names no address; pass --advertise HOST")?;
+                (first.0.clone(), Some(first))
             }
         };
         let grpc_port = self.advertise.as_ref().and_then(|advertise| advertise.port);
-        let ports = address::ports(&self.config, grpc_port, known.map(|(_, ports)| ports));
-        refuse_zero(ports)?;
-        let addresses = address::advertised(&host, ports);
+        let ports = address::choose_ports(&self.config, grpc_port, old_address.map(|(_, ports)| ports));
+        refuse_port_zero(ports)?;
+        let addresses = address::advertised_addresses(&host, ports);
         Ok(Location { host, ports, addresses })
     }
 
-    fn key_material(&self, header: &BackupHeader, state: &State) -> Result<KeyMaterial, AnyError> {
+    fn create_identities(&self, header: &BackupHeader, state: &State) -> Result<NewIdentities, AnyError> {
         let cluster = state.cluster().ok_or("the backup holds no cluster")?;
         let ca = Ca::from_parts(&cluster.ca_cert_der, cluster.ca_key_der.reveal())?;
         let now_s = id::now().0 / 1000;
-        let location = self.location(header, state)?;
+        let location = self.choose_location(header, state)?;
         let (id, key) = match &header.reserved {
             Some(ReservedNode { node, key }) => (*node, KeyPair::from_pkcs8_der(key.reveal())?),
             None => (cluster.next_node, KeyPair::generate()?),
@@ -216,40 +241,45 @@ impl RestorePlan {
         let certificate = ca.issue(&key.public(), &identity, &server_names(&location.host), validity)?;
         let node = Credentials::new(ca.certificate_der(), &certificate, key)?;
         let new_incarnation = (cluster.incarnation.n + 1).max(self.incarnation_min);
-        let admin_name = free_name(state, new_incarnation)?;
+        let admin_name = unused_admin_name(state, new_incarnation)?;
         let identity = Identity::User { cluster: cluster.id.to_string(), name: admin_name.to_string() };
-        let admin = certified(&ca, &identity, &[], now_s)?;
-        let hosts = state.hosts().filter(|host| host.state != HostState::Removed).count();
-        Ok(KeyMaterial { cluster: cluster.id, id, location, node, admin_name, admin, hosts })
+        let admin = generate_credentials(&ca, &identity, &[], now_s)?;
+        let host_count = state.hosts().filter(|host| host.state != HostState::Removed).count();
+        Ok(NewIdentities { cluster: cluster.id, node_id: id, location, node, admin_name, admin, host_count })
     }
 
-    /// The entries to apply after the incarnation is raised: revoke the removed keys, replace the old nodes
-    /// with the new one, and add the admin. The last old node can be removed only after the new one has
-    /// joined. That old node is first given the new node's address, because a node may not join if the members
-    /// could not reach its address (rule P21).
-    fn entries(&self, state: &State, key_material: &KeyMaterial) -> Result<Vec<Entry>, AnyError> {
+    /// The Raft log entries to apply after the incarnation is raised. They revoke the removed keys, replace the old nodes with
+    /// the new one, and add the admin.
+    ///
+    /// The last old node can be removed only after the new node has joined. A node is allowed to join only if its address suits
+    /// those of the existing nodes: either all are loopback addresses or none is (rule P21). To pass that check, the last old
+    /// node is first given the new node's address.
+    fn follow_up_entries(&self, state: &State, identities: &NewIdentities) -> Result<Vec<Entry>, AnyError> {
+        // `CutKeys` is the command that revokes keys.
         let mut commands: Vec<Command> = self
             .removed
             .chunks(CUT_KEYS_MAX)
             .map(|keys| Command::CutKeys(CutKeys { keys: keys.to_vec() }))
             .collect();
-        let mut old: Vec<NodeId> = state.nodes().filter(|node| !node.removed).map(|node| node.id).collect();
-        let last = old.pop().ok_or("the backup holds no node")?;
+        let mut old_nodes: Vec<NodeId> =
+            state.nodes().filter(|node| !node.removed).map(|node| node.id).collect();
+        let last_old_node = old_nodes.pop().ok_or("the backup holds no node")?;
         let remove = |node| Command::RemoveNode(RemoveNode { node });
-        commands.extend(old.into_iter().map(remove));
+        commands.extend(old_nodes.into_iter().map(remove));
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let (addresses, max_version) = (key_material.location.addresses.clone(), NEWEST_CLUSTER_VERSION);
+        // `max_version` is the newest version of the cluster's replication rules that this binary supports.
+        let (addresses, max_version) = (identities.location.addresses.clone(), NEWEST_CLUSTER_VERSION);
         commands.push(Command::SetNodeAddress(SetNodeAddress {
-            node: last,
+            node: last_old_node,
             addresses: addresses.clone(),
             version: version.clone(),
             max_version,
         }));
         let node = Joiner::Node { addresses, version, max_version };
-        commands.extend(admit(Role::Node, key_material.node.spki().0, node)?);
-        commands.push(remove(last));
-        let user = Joiner::User { name: Some(key_material.admin_name.clone()) };
-        commands.extend(admit(Role::User, key_material.admin.spki().0, user)?);
+        commands.extend(join_commands(Role::Node, identities.node.spki().0, node)?);
+        commands.push(remove(last_old_node));
+        let user = Joiner::User { name: Some(identities.admin_name.clone()) };
+        commands.extend(join_commands(Role::User, identities.admin.spki().0, user)?);
         let at = id::now();
         let entry = |command| Entry { actor: Actor::System, request_id: None, at, term: None, command };
         Ok(commands.into_iter().map(entry).collect())
@@ -258,12 +288,13 @@ impl RestorePlan {
 
 /// Where the node is reached.
 struct Location {
+    /// The DNS name or IP address of the node's machine. This is not a host in the sense of a machine that runs runners.
     host: String,
     ports: Ports,
     addresses: NodeAddresses,
 }
 
-/// Splits a node's recorded addresses into its host and its ports.
+/// Splits a node's recorded addresses into its host name and its ports.
 fn host_and_ports(addresses: &NodeAddresses) -> Option<(String, Ports)> {
     let split = |text: &str| -> Option<(String, u16)> {
         let (host, port) = text.rsplit_once(':')?;
@@ -279,7 +310,7 @@ type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The commands that create a join token and redeem it, which is how every node and user is admitted.
 /// `spki` is the hash of the joiner's public key.
-fn admit(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], AnyError> {
+fn join_commands(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], AnyError> {
     let token = TokenId::from_random(id::random()?);
     let secret: [u8; 32] = id::random()?;
     let secret_sha256 = Sha256::digest(secret).into();
@@ -290,7 +321,7 @@ fn admit(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], Any
 }
 
 /// An unused name for the new admin, such as `admin-2` in incarnation 2.
-fn free_name(state: &State, incarnation: u64) -> Result<UserName, AnyError> {
+fn unused_admin_name(state: &State, incarnation: u64) -> Result<UserName, AnyError> {
     let first = format!("admin-{incarnation}");
     let others = (2..1000).map(|n| format!("{first}-{n}"));
     for name in std::iter::once(first.clone()).chain(others) {
@@ -302,7 +333,8 @@ fn free_name(state: &State, incarnation: u64) -> Result<UserName, AnyError> {
     Err(format!("every name like {first} is taken").into())
 }
 
-impl KeyMaterial {
+impl NewIdentities {
+    /// Writes the admin's credentials and the node's address to `path` as a *context*, which is a saved login for the CLI.
     fn save_admin(&self, path: &Path) -> Result<(), Failure> {
         let context = Context {
             cluster_id: self.cluster.to_string(),
@@ -322,33 +354,37 @@ impl KeyMaterial {
 }
 
 /// Adds the backup's cluster id to the error about a directory that is in use.
-fn with_backup_cluster(failure: Failure, header: &BackupHeader) -> Failure {
+fn add_backup_cluster_id(failure: Failure, header: &BackupHeader) -> Failure {
     if failure.code != Code::Conflict {
         return failure;
     }
     let message = format!("{}; the backup belongs to cluster {}", failure.message(), header.cluster_id);
-    Failure::saying(failure.code, message, "restore into an empty directory: nothing is ever overwritten")
+    Failure::from_message(
+        failure.code,
+        message,
+        "restore into an empty directory: nothing is ever overwritten",
+    )
 }
 
 fn backup_failure(error: &BackupError) -> Failure {
-    let message = chain(error);
+    let message = format_error_chain(error);
     match error {
-        BackupError::Damaged { .. } => Failure::saying(
+        BackupError::Damaged { .. } => Failure::from_message(
             Code::Corrupt,
             message,
-            "take another copy of this backup, or an older one; nothing was restored",
+            "use another copy of this backup, or an older backup; nothing was restored",
         ),
-        BackupError::Newer { .. } => Failure::saying(
+        BackupError::Newer { .. } => Failure::from_message(
             Code::Usage,
             message,
-            "install the version that made it; `cluster finalize` cannot be undone",
+            "install the version that made the backup; after `stratavore cluster finalize`, older versions cannot read backups",
         ),
-        BackupError::Open(error) => storage::failure(error),
+        BackupError::Open(error) => storage::open_failure(error),
         BackupError::OtherCluster { .. } | BackupError::Refused(_) => {
-            Failure::saying(Code::Usage, message, "nothing was restored; name another backup")
+            Failure::from_message(Code::Usage, message, "nothing was restored; name another backup")
         }
-        BackupError::Read(_) => Failure::saying(Code::Generic, message, ""),
-        BackupError::Io { .. } => Failure::saying(
+        BackupError::Read(_) => Failure::from_message(Code::Generic, message, ""),
+        BackupError::Io { .. } => Failure::from_message(
             Code::Usage,
             message,
             "check the name of the backup, and that the disk has room and the directory is writable",

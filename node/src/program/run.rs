@@ -1,4 +1,4 @@
-//! `stratavored run`: runs until a signal asks it to stop, or it cannot continue.
+//! `stratavored run`: runs a cluster node until a signal stops it or a fatal error occurs.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -9,11 +9,13 @@ use crate::server::{Options, Server};
 /// Runs a node until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// The node could not start, or had to stop on its own.
+/// Fails if the node cannot start, or if it has a fatal error later.
 pub async fn run(options: Options) -> Result<(), Failure> {
     raise_file_limit();
-    let watch = |kind| signal(kind).map_err(|error| Failure::generic("cannot watch for signals", &error));
-    let (mut terminate, mut interrupt) = (watch(SignalKind::terminate())?, watch(SignalKind::interrupt())?);
+    let listen_for =
+        |kind| signal(kind).map_err(|error| Failure::generic("cannot watch for signals", &error));
+    let (mut terminate, mut interrupt) =
+        (listen_for(SignalKind::terminate())?, listen_for(SignalKind::interrupt())?);
     let mut server = tokio::select! {
         started = Server::start(options) => started?,
         _ = terminate.recv() => return Ok(()),
@@ -24,15 +26,15 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
         // Exit without a graceful shutdown, which may need the storage that has just failed. The node is
         // designed to survive a crash.
-        failure = server.failed() => return Err(failure),
+        failure = server.wait_for_failure() => return Err(failure),
     }
-    // Shut down gracefully. Runners keep running.
-    server.drain().await;
+    // Shut down gracefully. The commands that the cluster runs on its hosts keep running.
+    server.shut_down_gracefully().await;
     Ok(())
 }
 
-/// Raises the limit on open files to the maximum. Each client connection and database file takes one, and the
-/// usual soft limit of 1024 exists only for programs that use `select`.
+/// Raises the soft limit on open files to the hard limit, because each client connection and each database file needs a file
+/// descriptor. The usual soft limit of 1024 only protects programs that use the `select` system call.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).ok();

@@ -1,16 +1,17 @@
-//! Opens a node's databases: the Raft log and the replicated state. If that fails, it chooses the exit code and the next step that is
-//! suggested to the operator.
+//! Opens a node's databases: the Raft log and the replicated state. If that fails, it chooses the exit code and the next step
+//! that is suggested to the operator.
 
 use std::path::Path;
 
 use stratavore_model::NodeId;
 use stratavore_raft::{Connector, Handle, OpenError, OpenParams, RaftServer, RaftTimings};
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::{Code, Failure};
 
-/// Opens the databases of a node and starts its part in the consensus. `connector` opens connections to the other nodes.
+/// Opens the databases of a node and starts Raft on it. `node` holds the ids of the node and its cluster, as read from
+/// `node.json`. `connector` opens connections to the other nodes.
 ///
 /// # Errors
 /// A [`Failure`] with the exit code for the kind of error.
@@ -27,54 +28,67 @@ pub(crate) async fn open(
         timings,
         connector: Some(connector),
     };
-    stratavore_raft::open(params).await.map_err(|error| failure(&error))
+    stratavore_raft::open(params).await.map_err(|error| open_failure(&error))
 }
 
-/// What an operator sees when the databases cannot be opened.
-pub(crate) fn failure(error: &OpenError) -> Failure {
-    // The error and its causes, on one line. The last argument of each `Failure::saying` below is the suggested next step.
-    let message = chain(error);
+/// Converts an error in opening the databases into the message and the exit code for the operator.
+pub(crate) fn open_failure(error: &OpenError) -> Failure {
+    // The last argument of each call below is the suggested next step.
+    let message = format_error_chain(error);
     match error {
-        OpenError::Corrupt { .. } => Failure::saying(
+        OpenError::Corrupt { .. } => Failure::from_message(
             Code::Corrupt,
             message,
-            "keep a copy of the directory, then do what the message says",
+            "keep a copy of the directory, then follow the advice in the error message",
         ),
-        OpenError::BelowHighWaterMark { dir, .. } => Failure::saying(
+        // The Raft log has lost entries that this node had acknowledged. The high-water mark records how far the log had been
+        // synced to disk.
+        OpenError::BelowHighWaterMark { dir, .. } => Failure::from_message(
             Code::BelowHighWaterMark,
             message,
             format!(
-                "a cluster of one node: `stratavored recover --accept-loss --data-dir {}`; else join again under a new id",
+                "if this is the cluster's only node, run `stratavored recover --accept-loss --data-dir {}`; \
+                 otherwise join the cluster again as a new node",
                 dir.display()
             ),
         ),
-        OpenError::OtherVoters { dir, .. } => Failure::saying(
+        // The operator asked to accept such a loss, but the cluster has other voting nodes, which might still have the entries.
+        OpenError::OtherVoters { dir, .. } => Failure::from_message(
             Code::Conflict,
             message,
             format!(
-                "remove this node through another one with `stratavore cluster remove` and join again with an empty \
-                 directory; only if most voters are gone for good, use the most up-to-date node: \
+                "run `stratavore cluster remove` against another node to remove this node, then join again with an empty \
+                 directory. Only if most voters are gone for good, go to the most up-to-date node and run \
                  `stratavored recover --accept-loss --lost-quorum --data-dir {}`",
                 dir.display()
             ),
         ),
-        OpenError::HalfRecovered { dir, flags } => Failure::saying(
+        // `stratavored recover`, which restarts a cluster from whatever data is left, was interrupted.
+        OpenError::HalfRecovered { dir, flags } => Failure::from_message(
             Code::Corrupt,
             message,
-            format!("repeat it: `stratavored recover {flags} --data-dir {}`", dir.display()),
+            format!("run the recovery again: `stratavored recover {flags} --data-dir {}`", dir.display()),
         ),
-        OpenError::NotRecoverable(_) => {
-            Failure::saying(Code::Usage, message, "choose another node's directory, or restore a backup")
-        }
+        OpenError::NotRecoverable(_) => Failure::from_message(
+            Code::Usage,
+            message,
+            "choose another node's directory, or restore a backup",
+        ),
+        // The directory is in use by another process, belongs to another node (`Foreign`), or already holds a cluster.
         OpenError::Locked { .. } | OpenError::Foreign { .. } | OpenError::AlreadyInitialized { .. } => {
-            Failure::saying(Code::Conflict, message, "give each node its own --data-dir")
+            Failure::from_message(Code::Conflict, message, "give each node its own --data-dir")
         }
         OpenError::UnknownFormat { .. }
         | OpenError::NewerCluster { .. }
         | OpenError::NotInitialized { .. }
-        | OpenError::Timings(_) => Failure::saying(Code::Usage, message, ""),
-        OpenError::Core(_) => Failure::saying(Code::Fatal, message, "restart it; report it if it persists"),
-        OpenError::Io { .. } => Failure::saying(
+        | OpenError::Timings(_) => Failure::from_message(Code::Usage, message, ""),
+        // The Raft library did not start.
+        OpenError::Core(_) => Failure::from_message(
+            Code::Fatal,
+            message,
+            "restart the node; if the error persists, report it as a bug",
+        ),
+        OpenError::Io { .. } => Failure::from_message(
             Code::Fatal,
             message,
             "check that the disk has room and the directory is writable",

@@ -1,22 +1,23 @@
-//! Transfers Raft leadership to another node before this one stops, so that the cluster need not wait for an
+//! When this node is about to stop, it transfers Raft leadership to another node, so that the cluster need not wait for an
 //! election.
 
 use std::time::Duration;
 
 use stratavore_raft::Handle;
 
-/// A transfer takes one round trip. If it takes longer, no node can take over, and the stop must not wait.
-const HAND_OVER_GRACE: Duration = Duration::from_secs(3);
+/// A transfer normally takes one round trip. If it has not finished after this time, probably no node can take over, and the
+/// shutdown continues without the transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Transfers leadership if this node leads and there is another voter.
-pub(crate) async fn hand_over(raft: &Handle) {
-    let alone = raft.membership().voters().count() <= 1;
-    if alone || !raft.leadership().borrow().is_leader {
+pub(crate) async fn hand_over_leadership(raft: &Handle) {
+    let is_only_voter = raft.membership().voters().count() <= 1;
+    if is_only_voter || !raft.leadership().borrow().is_leader {
         return;
     }
-    match tokio::time::timeout(HAND_OVER_GRACE, raft.transfer_leadership(None)).await {
+    match tokio::time::timeout(TRANSFER_TIMEOUT, raft.transfer_leadership(None)).await {
         Ok(Ok(leader)) => tracing::info!(%leader, "leadership handed over"),
-        Ok(Err(error)) => tracing::warn!(%error, "stopping while leading"),
-        Err(_) => tracing::warn!("stopping while leading: nobody took over in time"),
+        Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed; stopping anyway"),
+        Err(_) => tracing::warn!("leadership transfer timed out; stopping anyway"),
     }
 }

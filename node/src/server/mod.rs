@@ -1,4 +1,7 @@
-//! A running node: `Server` starts the node's parts and shuts them down in the right order.
+//! A running cluster node. `Server` starts the node's parts, and shuts them down in the right order.
+//!
+//! A *host agent* is the daemon on each host that connects to a node. It starts *runners*, which are the commands that the
+//! cluster runs.
 
 pub(crate) mod hand_over;
 mod parts;
@@ -13,24 +16,24 @@ use stratavore_model::NodeId;
 use stratavore_raft::Handle;
 use tokio::sync::mpsc;
 
-use self::parts::{Groups, NodeParts};
+use self::parts::{NodeParts, TaskGroups};
 use crate::address::{self, Advertise};
 use crate::config::Config;
 use crate::health::clock::Clock;
 use crate::history::History;
-use crate::hosts::welcome::Periods;
+use crate::hosts::welcome::MessageIntervals;
 use crate::identity::admission::Registry;
-use crate::identity::first_nodes::Trust;
-use crate::identity::own_certificate::{OwnCertificate, TlsPorts};
-use crate::identity::removal::Removal;
+use crate::identity::first_nodes::TrustedKeys;
+use crate::identity::own_certificate::{CertificateRenewer, TlsPorts};
+use crate::identity::removal::RemovalDetector;
 use crate::identity::removed_keys;
-use crate::link::endpoint::CloseWaiter;
+use crate::link::endpoint::EndpointCloser;
 use crate::listen::sockets::Sockets;
 use crate::peer::dial::Dialer;
 use crate::program::data_dir::{self, DataDir};
 use crate::program::exit::{Code, Failure};
 use crate::program::storage;
-use crate::server::hand_over::hand_over;
+use crate::server::hand_over::hand_over_leadership;
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::web::listener::Listener;
 
@@ -38,7 +41,7 @@ pub use crate::listen::sockets::Addresses;
 
 /// The time limit of each step of a graceful shutdown. Abandoning a step is safe, because the node must
 /// survive a crash anyway.
-const STEP_GRACE: Duration = Duration::from_secs(3);
+const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a node is started with.
 #[derive(Debug, Clone)]
@@ -56,18 +59,19 @@ pub struct Server {
     addresses: Addresses,
     raft: Handle,
     /// The node's tasks, in groups that are stopped one after another.
-    groups: Groups,
-    /// Closes the QUIC endpoint to which agents connect, and waits until they have been notified.
-    close_waiter: CloseWaiter,
+    groups: TaskGroups,
+    /// Closes the QUIC endpoint to which host agents connect, and waits until they have been notified.
+    endpoint_closer: EndpointCloser,
     fatal_errors: mpsc::Receiver<String>,
     /// The parent of all task groups.
     root: Tasks,
-    /// The registered keys, against which TLS handshakes are checked. It holds a Raft handle until it is detached.
+    /// The public keys that TLS handshakes accept. The registry holds a Raft handle, which keeps the databases open, so it must
+    /// be detached from Raft at shutdown.
     registry: Arc<Registry>,
     /// Detects that this node was removed from the cluster.
-    removal: Removal,
+    removal: RemovalDetector,
     node: NodeId,
-    /// Held until the databases are closed.
+    /// The locked data directory. The lock must be held until the databases are closed.
     data_dir: DataDir,
 }
 
@@ -78,69 +82,92 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    /// Starts a node. When this returns it answers on all ports.
+    /// Starts a node. When this returns, the node is serving all its ports.
     ///
     /// # Errors
-    /// A wrong directory, a taken port or damaged storage, each with its own exit code.
+    /// Fails if the data directory is not usable, if a port is in use, or if the storage is damaged. Each case has its own exit
+    /// code.
     pub async fn start(options: Options) -> Result<Self, Failure> {
-        let started = Instant::now();
-        let (data_dir, mut node) = DataDir::open(&options.data_dir)?;
+        let started_at = Instant::now();
+        let (data_dir, mut node_file) = DataDir::open(&options.data_dir)?;
         if let Some(Advertise { host, port }) = &options.advertise {
-            node.advertise.clone_from(host);
-            node.ports.grpc = port.unwrap_or(node.ports.grpc);
+            node_file.advertise.clone_from(host);
+            node_file.ports.grpc = port.unwrap_or(node_file.ports.grpc);
         }
-        let ports = address::ports(&options.config, None, Some(node.ports));
-        let credentials = Arc::new(data_dir.credentials(&node)?);
-        let sockets = Sockets::bind(&address::binds(&options.config, &node.advertise, ports).await?)?;
+        let ports = address::choose_ports(&options.config, None, Some(node_file.ports));
+        let credentials = Arc::new(data_dir.load_credentials(&node_file)?);
+        let sockets = Sockets::bind(
+            &address::resolve_bind_addresses(&options.config, &node_file.advertise, ports).await?,
+        )?;
         let web_listener = Listener::bind(&options.config.web)?;
         if options.advertise.is_some() {
-            data_dir.write_node_file(&node)?;
+            data_dir.write_node_file(&node_file)?;
         }
         let addresses =
             sockets.addresses().map_err(|error| Failure::generic("a socket has no address", &error))?;
-        let registry = Arc::new(Registry::new(Trust::load(data_dir.path())?));
+        let registry = Arc::new(Registry::new(TrustedKeys::load(data_dir.path())?));
         let tls = TlsPorts::new(&credentials, registry.clone())?;
-        let removal = Removal::new();
-        let dialer = Dialer::new(tls.own(), registry.clone(), removal.clone());
+        let removal = RemovalDetector::new();
+        let dialer = Dialer::new(tls.credentials(), registry.clone(), removal.clone());
         let connector = dialer.connector();
         let timings = options.config.raft.timings();
-        let (raft, raft_server) = storage::open(data_dir.path(), &node, timings, connector).await?;
+        let (raft, raft_server) = storage::open(data_dir.path(), &node_file, timings, connector).await?;
         registry.attach(raft.clone());
-        let own_certificate = OwnCertificate::begin(&node, data_dir.path(), raft.clone(), tls.clone());
-        // The leader sets the timestamp of every entry, including those that other nodes forward (rule P4 in
-        // docs/protocol.md).
-        let clock = Clock::new(NodeId(node.node_id));
+        let own_certificate = CertificateRenewer::new(&node_file, data_dir.path(), raft.clone(), tls.clone());
+        // While this node is the leader, this clock supplies the timestamp of every Raft entry, including the entries that other
+        // nodes forward to it (rule P4 in docs/protocol.md).
+        let clock = Clock::new(NodeId(node_file.node_id));
         raft.set_leader_clock(Arc::new({
             let clock = clock.clone();
             move || clock.now()
         }));
 
         let (root, fatal_errors) = Tasks::root();
-        let groups = Groups::below(&root);
+        let groups = TaskGroups::new_under(&root);
+        // `history` exports the cluster's events to Postgres and RabbitMQ, and `notifier` sends notifications to people.
         let history = History::new(&options.config)
             .map_err(|error| Failure::generic("a history metric is not valid", &error))?;
         let notifier = crate::notify::Notifier::new(options.config.web.origin());
         let services = (clock, history, notifier, (&options.config.sessions, data_dir.path()));
         let peer_access = (dialer, registry.clone());
-        let parts = NodeParts::new(&node, raft.clone(), tls, peer_access, services, &root, started)?;
-        // The private key seeds QUIC's stateless resets, because it is secret and survives restarts.
-        let secret = credentials.key().pkcs8_der();
-        let close_waiter = parts.start_link(&groups, sockets.quic, secret, periods(&options.config))?;
-        parts.start_leader(&groups, options.config.daemon.idle_renewals_per_second, &options.config.quotas);
+        let parts = NodeParts::new(&node_file, raft.clone(), tls, peer_access, services, &root, started_at)?;
+        // QUIC derives its stateless reset tokens from a seed that must be secret and must survive restarts. The node's private
+        // key meets both needs.
+        let reset_seed = credentials.key().pkcs8_der();
+        let endpoint_closer = parts.start_host_agent_endpoint(
+            &groups,
+            sockets.quic,
+            reset_seed,
+            host_agent_periods(&options.config),
+        )?;
+        parts.start_leader_tasks(
+            &groups,
+            // Hosts renew a lease to show that they are alive. Above this total rate, hosts without runners renew less often.
+            options.config.daemon.idle_renewals_per_second,
+            &options.config.quotas,
+        );
         parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config.web, web_listener)).await;
         parts.start_raft(&groups, sockets.raft, raft_server);
-        parts.start_join(&groups, sockets.join);
+        // New nodes, hosts and users join the cluster through this port.
+        parts.start_join_listener(&groups, sockets.join);
         parts.start_http(&groups, sockets.metrics, data_dir.path());
-        parts.start_discovery(&groups, address::advertised(&node.advertise, ports), &options.peers);
+        parts.start_discovery(
+            &groups,
+            address::advertised_addresses(&node_file.advertise, ports),
+            &options.peers,
+        );
+        // Keep a file of the public keys that were removed from the cluster, so that they stay removed after a restore.
         removed_keys::start(&groups.loops, raft.clone(), data_dir.path())?;
-        groups.loops.spawn(TaskKind::Certificate, own_certificate.run(groups.loops.token().clone()));
-        tracing::info!(cluster = %node.cluster_id, node = node.node_id, grpc = %addresses.grpc, "node started");
-        let node = NodeId(node.node_id);
+        groups
+            .loops
+            .spawn(TaskKind::Certificate, own_certificate.run(groups.loops.cancellation_token().clone()));
+        tracing::info!(cluster = %node_file.cluster_id, node = node_file.node_id, grpc = %addresses.grpc, "node started");
+        let node = NodeId(node_file.node_id);
         Ok(Self {
             addresses,
             raft,
             groups,
-            close_waiter,
+            endpoint_closer,
             fatal_errors,
             root,
             registry,
@@ -156,16 +183,16 @@ impl Server {
         self.addresses
     }
 
-    /// Resolves when the node cannot continue, with the reason: the process must then exit, without calling
-    /// [`Self::drain`].
-    pub async fn failed(&mut self) -> Failure {
+    /// Waits until the node cannot continue, and returns the reason. The process must then exit without calling
+    /// [`Self::shut_down_gracefully`].
+    pub async fn wait_for_failure(&mut self) -> Failure {
         let Self { raft, removal, fatal_errors, .. } = self;
         let reason = tokio::select! {
-            reason = raft.fatal() => reason,
+            reason = raft.wait_for_fatal_error() => reason,
             Some(reason) = fatal_errors.recv() => reason,
             source = removal.wait_until_removed(raft.clone()) => return data_dir::removal_failure(self.node, &source, &self.data_dir),
         };
-        Failure::saying(
+        Failure::from_message(
             Code::Fatal,
             format!("the node cannot continue: {reason}"),
             "start it again; if the message names a file or a full disk, fix that first",
@@ -178,42 +205,45 @@ impl Server {
         self.raft.clone()
     }
 
-    /// Stops immediately, handing nothing over: to the other nodes it looks like a crash.
+    /// Stops immediately, without transferring leadership. To the other nodes this looks like a crash.
     pub async fn halt(self) {
-        let Self { raft, root, registry, close_waiter, .. } = self;
+        let Self { raft, root, registry, endpoint_closer, .. } = self;
         root.stop(Duration::ZERO).await;
-        close_waiter.wait().await;
+        endpoint_closer.close_and_wait().await;
         registry.detach();
         raft.shutdown().await;
     }
 
-    /// Shuts down gracefully. If this stop breaks the quorum, the node first turns on maintenance, which lets
-    /// runners outlive the outage (rule P13). If the node leads, it transfers leadership. Then it stops accepting
-    /// connections, and ends API streams, the leader's loops, agents' connections, background loops,
-    /// calls in flight and Raft, in that order. Runners keep running.
-    pub async fn drain(self) {
-        let Self { raft, groups, close_waiter, root, registry, node, .. } = self;
-        planned_stop::prepare(node, &raft).await;
-        hand_over(&raft).await;
+    /// Shuts the node down gracefully. Runners keep running.
+    ///
+    /// If the cluster would have no quorum without this node, the node first turns on maintenance mode, in which runners are
+    /// allowed to run longer without contact with the cluster (rule P13).
+    ///
+    /// If the node is the leader, it transfers leadership. Then it stops accepting connections. Finally it ends these, in order:
+    /// API streams, the leader's tasks, the host agents' connections, background loops, calls in flight, and Raft.
+    pub async fn shut_down_gracefully(self) {
+        let Self { raft, groups, endpoint_closer, root, registry, node, .. } = self;
+        planned_stop::enter_maintenance_if_needed(node, &raft).await;
+        hand_over_leadership(&raft).await;
         for (name, group) in groups.in_order() {
-            if !group.stop(STEP_GRACE).await {
+            if !group.stop(SHUTDOWN_STEP_TIMEOUT).await {
                 tracing::debug!(group = name, "some tasks did not end in time and are left behind");
             }
-            // This group serves the agents' connections.
+            // The group "link" serves the host agents' connections.
             if name == "link" {
-                close_waiter.wait().await;
+                endpoint_closer.close_and_wait().await;
             }
         }
-        root.stop(STEP_GRACE).await;
+        root.stop(SHUTDOWN_STEP_TIMEOUT).await;
         registry.detach();
         raft.shutdown().await;
         tracing::info!("node stopped");
     }
 }
 
-/// How often node and agent exchange their full lists of runners, and how often an agent reports its load.
-fn periods(config: &Config) -> Periods {
-    Periods {
+/// How often a node and a host agent exchange their full lists of runners, and how often a host agent reports its host's load.
+fn host_agent_periods(config: &Config) -> MessageIntervals {
+    MessageIntervals {
         resync: Duration::from_secs(config.daemon.reconcile_interval_seconds),
         load_report: Duration::from_secs(config.daemon.heartbeat_interval_seconds),
     }

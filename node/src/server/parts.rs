@@ -1,5 +1,8 @@
-//! Creates the parts of a node, connects them to each other and spawns their tasks. A new background loop or
-//! port is added here.
+//! Creates the parts of a node, connects them to each other and spawns their tasks. To give the node a new background loop or
+//! port, start it here.
+//!
+//! A *host agent* is the daemon on a machine that runs commands for the cluster. A *link* is the QUIC connection between a host
+//! agent and a node. A *session* is one conversation of a coding agent, such as Claude Code, with its files.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -9,30 +12,30 @@ use stratavore_model::{NodeAddresses, NodeId};
 use stratavore_raft::{Handle, RaftServer};
 use tokio::net::TcpListener;
 
-use crate::address::announce::Announce;
+use crate::address::announce::Announcer;
 use crate::address::{self, Advertise};
 use crate::api::Api;
 use crate::config::{self, daemon};
 use crate::grpc;
 use crate::health::clock::{Clock, ClockWatch};
-use crate::health::counted::EventMetrics;
-use crate::health::http::{self, Probes};
-use crate::health::metrics::Metrics;
-use crate::health::quarantine::{Quarantine, QuarantineGuard};
+use crate::health::http::{self, HealthSources};
+use crate::health::metrics::MetricSources;
+use crate::health::quarantine::{Quarantine, QuarantineMonitor};
+use crate::health::recorded_metrics::EventMetrics;
 use crate::history::History;
-use crate::hosts::dispatch::Dispatch;
+use crate::hosts::dispatch::Dispatcher;
 use crate::hosts::forgotten;
-use crate::hosts::welcome::Periods;
+use crate::hosts::welcome::MessageIntervals;
 use crate::identity::admission::{Connections, Registry};
-use crate::identity::join::{self, Join};
+use crate::identity::join::{self, JoinHandler};
 use crate::identity::own_certificate::TlsPorts;
 use crate::leader::Leader;
-use crate::leader::liveness::Renewals;
+use crate::leader::liveness::RenewalQueue;
 use crate::leader::placement::PlacementCounters;
 use crate::leader::speculative::SpeculativePlacer;
 use crate::link::bundle::TrustUpdates;
 use crate::link::certificate::Issuer;
-use crate::link::endpoint::{AgentEndpoint, CloseWaiter};
+use crate::link::endpoint::{AgentEndpoint, EndpointCloser};
 use crate::link::handshake::Handshaker;
 use crate::link::hub::Hub;
 use crate::link::ingest::Ingest;
@@ -44,7 +47,7 @@ use crate::peer::contact::LeaderContactWatch;
 use crate::peer::dial::Dialer;
 use crate::peer::discovery::Discovery;
 use crate::peer::renewals::RenewalRelay;
-use crate::peer::service::Peers;
+use crate::peer::service::PeerServiceImpl;
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::Failure;
 use crate::project_file::ProjectFiles;
@@ -53,15 +56,15 @@ use crate::sessions::Sessions;
 use crate::web::Web;
 use crate::web::listener::Listener;
 
-/// The groups of tasks, in the order in which they end.
-pub(super) struct Groups {
+/// The groups of tasks, in the order in which they are stopped at shutdown.
+pub(super) struct TaskGroups {
     /// The tasks that accept TCP connections.
     accept: Tasks,
     /// The tasks that API requests spawn.
     api: Tasks,
-    /// The tasks that work only while this node leads.
+    /// The tasks that work only while this node is the Raft leader.
     leader: Tasks,
-    /// The tasks of the links, which are the QUIC connections to agents.
+    /// The tasks that serve the links.
     link: Tasks,
     /// The background loops that every node runs.
     pub(super) loops: Tasks,
@@ -69,15 +72,15 @@ pub(super) struct Groups {
     serve: Tasks,
 }
 
-impl Groups {
-    pub(super) fn below(root: &Tasks) -> Self {
+impl TaskGroups {
+    pub(super) fn new_under(root: &Tasks) -> Self {
         Self {
-            accept: root.group(),
-            api: root.group(),
-            leader: root.group(),
-            link: root.group(),
-            loops: root.group(),
-            serve: root.group(),
+            accept: root.child_group(),
+            api: root.child_group(),
+            leader: root.child_group(),
+            link: root.child_group(),
+            loops: root.child_group(),
+            serve: root.child_group(),
         }
     }
 
@@ -97,24 +100,30 @@ impl Groups {
 pub(super) struct NodeParts {
     node: NodeId,
     raft: Handle,
-    /// The table of the agents that are connected to this node.
+    /// The table of the host agents that are connected to this node.
     hub: Hub,
+    /// All open connections of this node.
     connections: Connections,
-    /// The registered keys, against which handshakes check a peer.
+    /// The public keys that are registered in the cluster. TLS handshakes check the peer's key against them.
     registry: Arc<Registry>,
     /// One gRPC connection to each other node.
     channels: Channels,
     dialer: Dialer,
-    /// Whether this node has stopped serving because its state is damaged.
+    /// Whether this node has stopped serving because its copy of the replicated state is damaged.
     quarantine: Quarantine,
+    /// Supplies the timestamps of Raft entries, and knows how far this node's clock is from those of the other voters.
     clock: Clock,
     /// Issues certificates.
     issuer: Issuer,
-    /// Queues the hosts' lease renewals, and knows how long each host has been silent.
-    renewals: Renewals,
+    /// Queues the hosts' requests to renew their leases, and tracks how long each host has been silent. A lease is the time for
+    /// which a host counts as present after its last contact.
+    renewals: RenewalQueue,
     event_metrics: EventMetrics,
-    placement: PlacementCounters,
+    /// Metrics about the scheduler, which chooses hosts for commands.
+    placement_counters: PlacementCounters,
+    /// Exports the cluster's events to Postgres and RabbitMQ, and answers queries about past events.
     history: History,
+    /// Notifies people of events, for example by e-mail.
     notifier: Notifier,
     sessions: Sessions,
     tls: TlsPorts,
@@ -127,7 +136,12 @@ impl NodeParts {
         raft: Handle,
         tls: TlsPorts,
         (dialer, registry): (Dialer, Arc<Registry>),
-        (clock, history, notifier, store): (Clock, History, Notifier, (&config::Sessions, &Path)),
+        (clock, history, notifier, (sessions_config, data_dir)): (
+            Clock,
+            History,
+            Notifier,
+            (&config::Sessions, &Path),
+        ),
         root: &Tasks,
         started: Instant,
     ) -> Result<Self, Failure> {
@@ -138,22 +152,23 @@ impl NodeParts {
         // the only voter (rule P24 in docs/protocol.md).
         let damage = raft.state_damage().filter(|_| raft.membership().voters().any(|voter| voter != me));
         let (hub, channels) = (Hub::default(), Channels::new(raft.clone(), dialer.clone()));
-        let sessions = Sessions::open(me, raft.clone(), hub.clone(), channels.clone(), store)
-            .map_err(|error| Failure::generic("the store of sessions cannot be opened", &error))?;
+        let sessions =
+            Sessions::open(me, raft.clone(), hub.clone(), channels.clone(), (sessions_config, data_dir))
+                .map_err(|error| Failure::generic("the session store cannot be opened", &error))?;
         Ok(Self {
             node: me,
             hub,
             sessions,
-            connections: Connections::new(root.token().child_token()),
+            connections: Connections::new(root.cancellation_token().child_token()),
             registry,
             channels,
             dialer,
             quarantine: Quarantine::new(damage),
             clock,
             issuer: Issuer::new(raft.clone()),
-            renewals: Renewals::new(),
+            renewals: RenewalQueue::new(),
             event_metrics,
-            placement: PlacementCounters::default(),
+            placement_counters: PlacementCounters::default(),
             history,
             notifier,
             tls,
@@ -162,50 +177,62 @@ impl NodeParts {
         })
     }
 
-    /// Starts the QUIC endpoint for agents, and most background loops. The key for QUIC's stateless resets is
-    /// derived from `secret`. The result closes the endpoint at shutdown.
-    pub(super) fn start_link(
+    /// Starts the QUIC endpoint for host agents, and most background loops. The key for QUIC's stateless resets is derived from
+    /// `reset_seed`. At shutdown, the caller uses the returned value to close the endpoint.
+    pub(super) fn start_host_agent_endpoint(
         &self,
-        groups: &Groups,
+        groups: &TaskGroups,
         socket: std::net::UdpSocket,
-        secret: &[u8],
-        periods: Periods,
-    ) -> Result<CloseWaiter, Failure> {
-        let (dispatch, dispatch_handle) = Dispatch::new(self.raft.clone(), periods);
+        reset_seed: &[u8],
+        message_intervals: MessageIntervals,
+    ) -> Result<EndpointCloser, Failure> {
+        // `dispatch` tells host agents what to run, and `ingest` commits their reports through Raft.
+        let (dispatch, dispatch_handle) = Dispatcher::new(self.raft.clone(), message_intervals);
         let (ingest, ingest_handle) = Ingest::new(self.raft.clone());
-        let (relay, renewals) = RenewalRelay::new(&self.raft, self.renewals.clone(), self.channels.clone());
-        let stop = groups.loops.token();
-        groups.loops.spawn(TaskKind::Dispatch, dispatch.run(stop.clone()));
-        groups.loops.spawn(TaskKind::Ingest, ingest.run(stop.clone()));
-        groups.loops.spawn(TaskKind::Renewals, relay.run(stop.clone()));
-        let contact = LeaderContactWatch { raft: self.raft.clone(), hub: self.hub.clone() };
-        groups.loops.spawn(TaskKind::Contact, contact.run(stop.clone()));
-        let guard = QuarantineGuard {
+        // `relay` forwards the hosts' lease renewals to the leader.
+        let (relay, relay_handle) =
+            RenewalRelay::new(&self.raft, self.renewals.clone(), self.channels.clone());
+        let stop_token = groups.loops.cancellation_token();
+        groups.loops.spawn(TaskKind::Dispatch, dispatch.run(stop_token.clone()));
+        groups.loops.spawn(TaskKind::Ingest, ingest.run(stop_token.clone()));
+        groups.loops.spawn(TaskKind::Renewals, relay.run(stop_token.clone()));
+        // Advises host agents to use another node if this one loses contact with the leader.
+        let contact_watch = LeaderContactWatch { raft: self.raft.clone(), hub: self.hub.clone() };
+        groups.loops.spawn(TaskKind::LeaderContact, contact_watch.run(stop_token.clone()));
+        let quarantine_monitor = QuarantineMonitor {
             node: self.node,
             raft: self.raft.clone(),
             hub: self.hub.clone(),
             quarantine: self.quarantine.clone(),
         };
-        groups.loops.spawn(TaskKind::Quarantine, guard.run(stop.clone()));
-        let watch = ClockWatch {
+        groups.loops.spawn(TaskKind::Quarantine, quarantine_monitor.run(stop_token.clone()));
+        let clock_watch = ClockWatch {
             node: self.node,
             raft: self.raft.clone(),
             channels: self.channels.clone(),
             clock: self.clock.clone(),
         };
-        groups.loops.spawn(TaskKind::Clock, watch.run(stop.clone()));
-        let trust = TrustUpdates { raft: self.raft.clone(), hub: self.hub.clone() };
-        groups.loops.spawn(TaskKind::Trust, trust.run(stop.clone()));
+        groups.loops.spawn(TaskKind::Clock, clock_watch.run(stop_token.clone()));
+        // Sends host agents the current addresses and public keys of the cluster's nodes.
+        let trust_updates = TrustUpdates { raft: self.raft.clone(), hub: self.hub.clone() };
+        groups.loops.spawn(TaskKind::SendTrustedNodes, trust_updates.run(stop_token.clone()));
+        // A host is *forgotten* if the cluster was restored from a backup that was taken before the host joined.
         let record_forgotten =
-            forgotten::run(self.registry.clone(), self.raft.clone(), self.node, stop.clone());
-        groups.loops.spawn(TaskKind::Forgotten, record_forgotten);
-        let sweep = self.connections.clone().run(self.raft.clone(), self.registry.clone(), stop.clone());
-        groups.loops.spawn(TaskKind::Sweep, sweep);
-        groups.loops.spawn(TaskKind::Count, self.event_metrics.clone().run(self.raft.clone(), stop.clone()));
+            forgotten::run(self.registry.clone(), self.raft.clone(), self.node, stop_token.clone());
+        groups.loops.spawn(TaskKind::RecordForgottenHosts, record_forgotten);
+        // Closes the connections of peers whose key has been revoked.
+        let close_revoked =
+            self.connections.clone().run(self.raft.clone(), self.registry.clone(), stop_token.clone());
+        groups.loops.spawn(TaskKind::CloseRevoked, close_revoked);
+        groups.loops.spawn(
+            TaskKind::CountEvents,
+            self.event_metrics.clone().run(self.raft.clone(), stop_token.clone()),
+        );
+        // If configured, publishes to RabbitMQ a heartbeat for each command that runs on a connected host.
         let heartbeat_task =
-            self.history.clone().heartbeats(self.raft.clone(), self.hub.clone(), stop.clone());
+            self.history.clone().publish_heartbeats(self.raft.clone(), self.hub.clone(), stop_token.clone());
         groups.loops.spawn_infallible(TaskKind::History, heartbeat_task);
-        groups.loops.spawn_infallible(TaskKind::Sessions, self.sessions.clone().run(stop.clone()));
+        groups.loops.spawn_infallible(TaskKind::Sessions, self.sessions.clone().run(stop_token.clone()));
         let handshaker = Handshaker {
             sessions: self.sessions.clone(),
             node: self.node,
@@ -214,40 +241,52 @@ impl NodeParts {
             connections: self.connections.clone(),
             dispatch: dispatch_handle,
             ingest: ingest_handle,
-            renewals,
+            renewals: relay_handle,
             issuer: self.issuer.clone(),
+            // The counters and histograms that the links update.
             counted: self.event_metrics.clone(),
             tasks: groups.link.clone(),
             quarantine: self.quarantine.clone(),
         };
-        let link = AgentEndpoint::new(socket, &self.tls.quic(), handshaker, secret, groups.link.clone())?;
-        let close_waiter = link.close_waiter();
-        link.start(self.tls.quic());
-        Ok(close_waiter)
+        let endpoint =
+            AgentEndpoint::new(socket, &self.tls.quic(), handshaker, reset_seed, groups.link.clone())?;
+        let endpoint_closer = endpoint.closer();
+        endpoint.start(self.tls.quic());
+        Ok(endpoint_closer)
     }
 
-    /// Starts the tasks that announce this node's addresses and that find nodes whose address has changed.
-    pub(super) fn start_discovery(&self, groups: &Groups, own: NodeAddresses, peers: &[Advertise]) {
-        let peer_addresses =
-            peers.iter().map(|peer| address::host_port(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
+    /// Starts the tasks that announce this node's addresses and that find nodes whose address has changed. `peers` are extra
+    /// addresses at which to look for those nodes.
+    pub(super) fn start_discovery(
+        &self,
+        groups: &TaskGroups,
+        own_addresses: NodeAddresses,
+        peers: &[Advertise],
+    ) {
+        let peer_addresses = peers
+            .iter()
+            .map(|peer| address::format_host_port(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
         let discovery_task = Discovery {
             me: self.node,
             raft: self.raft.clone(),
             dialer: self.dialer.clone(),
-            own_address: own.raft.clone(),
+            own_address: own_addresses.raft.clone(),
             extra_addresses: peer_addresses.collect(),
         };
-        groups.loops.spawn(TaskKind::Discovery, discovery_task.run(groups.loops.token().clone()));
-        let announce = Announce {
+        groups
+            .loops
+            .spawn(TaskKind::Discovery, discovery_task.run(groups.loops.cancellation_token().clone()));
+        let announcer = Announcer {
             node: self.node,
-            addresses: own,
+            addresses: own_addresses,
             raft: self.raft.clone(),
             channels: self.channels.clone(),
             registry: self.registry.clone(),
         };
-        groups.loops.spawn(TaskKind::Announce, announce.run(groups.loops.token().clone()));
+        groups.loops.spawn(TaskKind::Announce, announcer.run(groups.loops.cancellation_token().clone()));
     }
 
+    /// Returns the handle that fetches a project's `.stratavore.yaml` from a host.
     fn project_files(&self) -> ProjectFiles {
         ProjectFiles {
             node: self.node,
@@ -257,9 +296,13 @@ impl NodeParts {
         }
     }
 
-    pub(super) fn start_leader(
+    /// Starts the task that runs the leader's loops whenever this node is the Raft leader.
+    ///
+    /// `idle_renewals_per_second` is a rate of lease renewals. If all hosts together would exceed it, idle hosts renew less
+    /// often.
+    pub(super) fn start_leader_tasks(
         &self,
-        groups: &Groups,
+        groups: &TaskGroups,
         idle_renewals_per_second: u32,
         quotas: &config::Quotas,
     ) {
@@ -268,7 +311,7 @@ impl NodeParts {
             raft: self.raft.clone(),
             renewals: self.renewals.clone(),
             idle_renewals_per_second,
-            placement: self.placement.clone(),
+            placement_counters: self.placement_counters.clone(),
             quarantine: self.quarantine.clone(),
             history: self.history.clone(),
             notifier: self.notifier.clone(),
@@ -276,25 +319,27 @@ impl NodeParts {
             quotas: quotas.clone(),
             tasks: groups.leader.clone(),
         };
-        groups.leader.spawn(TaskKind::Leader, leader.run(groups.leader.token().clone()));
+        groups.leader.spawn(TaskKind::Leader, leader.run(groups.leader.cancellation_token().clone()));
     }
 
     pub(super) async fn start_grpc(
         &self,
-        groups: &Groups,
+        groups: &TaskGroups,
         listener: TcpListener,
         data_dir: &Path,
         (config, web_listener): (&config::Web, Option<Listener>),
     ) {
         let api = Api {
             web_origin: config.origin(),
-            overview: crate::api::page::Overview::default(),
+            // For the web page: its list of sessions, and a directory in which to compare saved versions of a session's files.
+            overview: crate::api::page::OverviewCache::default(),
             diff_dir: crate::api::page::DiffDir::new(data_dir),
             project_files: self.project_files(),
             sessions: self.sessions.clone(),
             node: self.node,
             raft: self.raft.clone(),
-            placer: SpeculativePlacer::new(self.raft.clone(), self.placement.clone()),
+            // Chooses a host for a new command before the request to run it is committed, which saves one disk sync.
+            placer: SpeculativePlacer::new(self.raft.clone(), self.placement_counters.clone()),
             hub: self.hub.clone(),
             renewals: self.renewals.clone(),
             tasks: groups.api.clone(),
@@ -304,10 +349,10 @@ impl NodeParts {
             clock: self.clock.clone(),
             history: self.history.clone(),
             notifier: self.notifier.clone(),
-            started: self.started,
+            started_at: self.started,
             data_dir: data_dir.to_path_buf(),
         };
-        let peers = Peers {
+        let peer_service = PeerServiceImpl {
             store: self.sessions.store.clone(),
             raft: self.raft.clone(),
             hub: self.hub.clone(),
@@ -319,13 +364,13 @@ impl NodeParts {
         let api = Arc::new(api);
         let web = Web::new(api.clone(), self.connections.clone(), groups.serve.clone());
         if let Some(web_listener) = web_listener {
-            // These routes serve the page on which a person answers a question from a notification.
-            let answers = crate::notify::links::router(api.clone());
+            // These routes serve the page on which a person answers a coding agent's question. Notifications link to that page.
+            let answer_routes = crate::notify::links::router(api.clone());
             groups
                 .accept
-                .spawn(TaskKind::Accept, web_listener.run(web.clone(), answers, groups.accept.clone()));
+                .spawn(TaskKind::Accept, web_listener.run(web.clone(), answer_routes, groups.accept.clone()));
         }
-        let routes = grpc::routes(api, peers).await;
+        let routes = grpc::routes(api, peer_service).await;
         let acceptor = self.acceptor(
             "grpc",
             listener,
@@ -333,51 +378,59 @@ impl NodeParts {
             AdmissionPolicy::CertifiedOrWeb(web.clone()),
             groups,
         );
-        let serving = grpc::api(routes, web, acceptor.start(), groups.serve.token().clone());
-        groups.serve.spawn(TaskKind::Serve, serving);
+        let serve_task =
+            grpc::serve_api(routes, web, acceptor.start(), groups.serve.cancellation_token().clone());
+        groups.serve.spawn(TaskKind::Serve, serve_task);
     }
 
-    pub(super) fn start_raft(&self, groups: &Groups, listener: TcpListener, server: RaftServer) {
+    pub(super) fn start_raft(&self, groups: &TaskGroups, listener: TcpListener, server: RaftServer) {
         let acceptor = self.acceptor("raft", listener, self.tls.raft(), AdmissionPolicy::Certified, groups);
-        let serving = grpc::raft(server.into_routes(), acceptor.start(), groups.serve.token().clone());
-        groups.serve.spawn(TaskKind::Serve, serving);
+        let serve_task = grpc::serve_raft(
+            server.into_routes(),
+            acceptor.start(),
+            groups.serve.cancellation_token().clone(),
+        );
+        groups.serve.spawn(TaskKind::Serve, serve_task);
     }
 
-    /// Serves the port on which newcomers, who have no certificate yet, join the cluster.
-    pub(super) fn start_join(&self, groups: &Groups, listener: TcpListener) {
-        let gate = Arc::new(Mutex::new(JoinRateLimiter::new(Instant::now())));
-        let admission_policy = AdmissionPolicy::Unauthenticated { lifetime: join::CONNECTION_LIFETIME, gate };
+    /// Serves the port on which newcomers join the cluster. They have no certificate yet.
+    pub(super) fn start_join_listener(&self, groups: &TaskGroups, listener: TcpListener) {
+        let rate_limiter = Arc::new(Mutex::new(JoinRateLimiter::new(Instant::now())));
+        let admission_policy =
+            AdmissionPolicy::Unauthenticated { lifetime: join::CONNECTION_LIFETIME, rate_limiter };
         let acceptor = self.acceptor("join", listener, self.tls.join(), admission_policy, groups);
-        let join = Join {
+        let join = JoinHandler {
             node: self.node,
             raft: self.raft.clone(),
             issuer: self.issuer.clone(),
             quarantine: self.quarantine.clone(),
         };
-        let serving = grpc::join(join, acceptor.start(), groups.serve.token().clone());
-        groups.serve.spawn(TaskKind::Serve, serving);
+        let serve_task = grpc::serve_join(join, acceptor.start(), groups.serve.cancellation_token().clone());
+        groups.serve.spawn(TaskKind::Serve, serve_task);
     }
 
     /// Serves the health probes and the metrics, if there is a listener for them.
-    pub(super) fn start_http(&self, groups: &Groups, listener: Option<TcpListener>, data_dir: &Path) {
+    pub(super) fn start_http(&self, groups: &TaskGroups, listener: Option<TcpListener>, data_dir: &Path) {
         let Some(listener) = listener else { return };
-        let metrics = Metrics {
+        let metrics = MetricSources {
             store: self.sessions.store.clone(),
             raft: self.raft.clone(),
             hub: self.hub.clone(),
             connections: self.connections.clone(),
-            placement: self.placement.clone(),
-            history: self.history.clone(),
+            placement: self.placement_counters.clone(),
+            event_export: self.history.clone(),
             notifier: self.notifier.clone(),
-            counted: self.event_metrics.clone(),
+            event_metrics: self.event_metrics.clone(),
             quarantine: self.quarantine.clone(),
             clock: self.clock.clone(),
-            started: self.started,
-            own: self.tls.own(),
+            started_at: self.started,
+            credentials: self.tls.credentials(),
         };
         let (raft, hub, quarantine) = (self.raft.clone(), self.hub.clone(), self.quarantine.clone());
-        let probes = Probes { raft, hub, quarantine, data_dir: data_dir.to_owned(), metrics };
-        groups.serve.spawn(TaskKind::Http, http::serve(listener, probes, groups.serve.token().clone()));
+        let probes = HealthSources { raft, hub, quarantine, data_dir: data_dir.to_owned(), metrics };
+        groups
+            .serve
+            .spawn(TaskKind::Http, http::serve(listener, probes, groups.serve.cancellation_token().clone()));
     }
 
     fn acceptor(
@@ -386,7 +439,7 @@ impl NodeParts {
         listener: TcpListener,
         tls: tokio::sync::watch::Receiver<Arc<rustls::ServerConfig>>,
         admission_policy: AdmissionPolicy,
-        groups: &Groups,
+        groups: &TaskGroups,
     ) -> Acceptor {
         Acceptor::new(name, listener, tls, admission_policy, self.connections.clone(), groups.accept.clone())
     }

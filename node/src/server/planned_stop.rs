@@ -1,10 +1,12 @@
-//! Protects runners from a planned stop of a node that leaves the cluster without a quorum (rule P13 in
-//! docs/protocol.md).
+//! Keeps runners (the programs that the cluster runs on its hosts) alive when stopping this node on purpose would
+//! leave the cluster without a quorum (rule P13 in docs/protocol.md).
 //!
-//! Without a quorum, hosts cannot renew their leases. A runner's *hold* is the time that it may run without a
-//! renewal; when a finite hold expires, the runner stops itself. So the node first turns on *maintenance*, which
-//! extends every hold. It then waits until the agents have received the extension with their next renewal.
-//! It does not wait if no runner has a finite hold, or if a quorum remains.
+//! Each host regularly renews a *lease*, the cluster's permission to run runners. Renewing needs a quorum. A runner's
+//! *hold* is how long it is allowed to run without a renewal; when a finite hold expires, the runner stops itself.
+//!
+//! Before it stops, the node therefore turns on *maintenance*, which extends every hold. It then waits until the hosts
+//! have received the extension with their next renewal. Both steps are skipped if no runner has a finite hold, or if a
+//! quorum remains without this node.
 
 use std::time::{Duration, Instant};
 
@@ -14,28 +16,29 @@ use stratavore_raft::{Handle, Presence};
 
 use crate::convert::id;
 
-/// How long automatic maintenance lasts: enough to upgrade or reboot every machine. It normally ends earlier,
-/// when the quorum returns. Must not exceed `MAINTENANCE_MS_MAX`.
-const AUTOMATIC_MS: u64 = 20 * 60 * 1000;
+/// How long maintenance lasts if a node turns it on: enough to upgrade or reboot every machine. It normally ends
+/// earlier, when the quorum returns. Must not exceed the model's limit, `MAINTENANCE_MS_MAX`.
+const AUTOMATIC_MAINTENANCE_MS: u64 = 20 * 60 * 1000;
 
-/// How many renewal periods to wait. After two, every agent has renewed, even if an election took up the
+/// How many renewal periods to wait. After two, every host has renewed, even if an election took up the
 /// first.
 const RENEWAL_PERIODS: u32 = 2;
 
-/// The extra time allowed for committing the maintenance: an election and a round trip. The process that
-/// stops the node waits at least 15 s.
-const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
+/// The extra time allowed for committing the maintenance: an election and a round trip. The whole wait must
+/// stay short, because the process that stops the node might kill it after 15 s.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two checks of the applied state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Turns on maintenance if this stop requires it. Call this before stopping any part of the node.
-pub(crate) async fn prepare(node: NodeId, raft: &Handle) {
-    raft.set_leaving();
-    if !raft.read(query::any_finite_hold) {
+pub(crate) async fn enter_maintenance_if_needed(node: NodeId, raft: &Handle) {
+    // Other nodes that are stopping at the same time must see that this one will be gone too.
+    raft.set_shutting_down();
+    if !raft.read(query::would_any_runner_stop) {
         return;
     }
-    // Counts the voters that respond, and those among them that are not stopping.
+    // `presence` says how many voters respond, and how many of those are not stopping.
     let presence = raft.presence().await;
     if !breaks_quorum(presence) {
         return;
@@ -46,29 +49,33 @@ pub(crate) async fn prepare(node: NodeId, raft: &Handle) {
     );
     let renew_ms = raft.read(|state| state.cluster().map_or(0, |cluster| cluster.lease.renew_ms));
     if !keep_maintenance_on(node, raft, Duration::from_millis(renew_ms) * RENEWAL_PERIODS).await {
-        tracing::warn!("stopping without maintenance: runners with a hold time stop when it expires");
+        tracing::warn!(
+            "stopping without maintenance: runners with a finite hold will stop when their hold expires"
+        );
     }
 }
 
 /// Whether there is a quorum to commit maintenance now, but none once the stopping nodes are gone.
 const fn breaks_quorum(presence: Presence) -> bool {
-    presence.has_quorum() && !presence.keeps_quorum()
+    presence.has_quorum() && !presence.has_quorum_after_shutdowns()
 }
 
-/// Whether maintenance is on and sufficient: a person turned it on, or a node did and more than half of
-/// [`AUTOMATIC_MS`] remains.
+/// Whether maintenance is on and sufficient: if a node turned it on (`automatic`), more than half of
+/// [`AUTOMATIC_MAINTENANCE_MS`] must remain. If a person turned it on, any remaining time is enough.
 fn has_enough_maintenance(state: &State) -> bool {
     let maintenance = state.cluster().and_then(|cluster| cluster.maintenance);
     maintenance.is_some_and(|maintenance| {
-        let needed_ms = if maintenance.automatic { AUTOMATIC_MS / 2 } else { 0 };
+        let needed_ms = if maintenance.automatic { AUTOMATIC_MAINTENANCE_MS / 2 } else { 0 };
         state.now().plus(needed_ms) < maintenance.until
     })
 }
 
-/// Keeps maintenance on for `duration` without interruption, and returns false if that fails. A leader that
-/// does not know of this stop may end the maintenance, so this checks repeatedly.
+/// Keeps maintenance on for `duration` without interruption, and returns false if that fails.
+///
+/// The leader ends automatic maintenance when it sees a quorum of nodes that are not stopping. It might have
+/// counted this node just before this stop began. So this function checks repeatedly, and turns maintenance on again.
 async fn keep_maintenance_on(node: NodeId, raft: &Handle, duration: Duration) -> bool {
-    let deadline = Instant::now() + PROPOSE_WITHIN + duration;
+    let deadline = Instant::now() + PROPOSAL_TIMEOUT + duration;
     let mut on_since = None;
     while Instant::now() < deadline {
         if raft.read(has_enough_maintenance) {
@@ -78,11 +85,14 @@ async fn keep_maintenance_on(node: NodeId, raft: &Handle, duration: Duration) ->
             }
         } else {
             on_since = None;
-            let command = Command::SetMaintenance(SetMaintenance { for_ms: AUTOMATIC_MS });
-            let proposal = raft.propose(entry(node, id::now(), command));
-            match tokio::time::timeout(PROPOSE_WITHIN, proposal).await {
-                Ok(Ok(applied)) => tracing::info!(reply = ?applied.reply.into_result(), "maintenance"),
-                Ok(Err(error)) => tracing::info!(%error, "maintenance may not have been committed"),
+            let command = Command::SetMaintenance(SetMaintenance { for_ms: AUTOMATIC_MAINTENANCE_MS });
+            let wall_clock_time = id::now();
+            let proposal = raft.propose(entry_from_node(node, wall_clock_time, command));
+            match tokio::time::timeout(PROPOSAL_TIMEOUT, proposal).await {
+                Ok(Ok(applied)) => {
+                    tracing::info!(reply = ?applied.reply.into_result(), "proposed maintenance")
+                }
+                Ok(Err(error)) => tracing::info!(%error, "maintenance might not have been committed"),
                 Err(_) => tracing::info!("maintenance was not committed in time"),
             }
         }
@@ -91,7 +101,7 @@ async fn keep_maintenance_on(node: NodeId, raft: &Handle, duration: Duration) ->
     false
 }
 
-const fn entry(node: NodeId, at: Millis, command: Command) -> Entry {
+const fn entry_from_node(node: NodeId, at: Millis, command: Command) -> Entry {
     Entry { actor: Actor::Node(node), request_id: None, at, term: None, command }
 }
 
@@ -105,11 +115,11 @@ mod tests {
 
     #[test]
     fn p13_maintenance_is_needed_only_if_the_stop_breaks_an_existing_quorum() {
-        assert!(breaks_quorum(presence(1, 1, 0)), "the only node");
-        assert!(!breaks_quorum(presence(3, 3, 2)), "one of three");
-        assert!(breaks_quorum(presence(3, 3, 1)), "the second of three that stop");
-        assert!(breaks_quorum(presence(3, 2, 1)), "one node is already down");
-        assert!(!breaks_quorum(presence(3, 1, 0)), "nothing can be committed any more");
+        assert!(breaks_quorum(presence(1, 1, 0)), "the only node stops");
+        assert!(!breaks_quorum(presence(3, 3, 2)), "one of three nodes stops");
+        assert!(breaks_quorum(presence(3, 3, 1)), "two of three nodes stop");
+        assert!(breaks_quorum(presence(3, 2, 1)), "one node stops while another is down");
+        assert!(!breaks_quorum(presence(3, 1, 0)), "the quorum is already lost");
         assert!(!breaks_quorum(presence(5, 5, 3)));
         assert!(breaks_quorum(presence(5, 4, 2)));
     }

@@ -1,5 +1,8 @@
-//! Spawns the node's background tasks in groups that can be stopped together. One table gives each kind of
-//! task its name in the log, and says whether its failure ends the process.
+//! Spawns the node's background tasks in groups that can be stopped together. `TaskKind::name_and_policy` gives each kind of task
+//! its name in log messages, and says whether its failure ends the process.
+//!
+//! An *agent* here is the host agent: the daemon on each host that connects to a node and starts *runners*, the commands that the
+//! cluster runs.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -11,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The kinds of background tasks, in the order in which a request passes through them.
+/// The kinds of background tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TaskKind {
     /// Accepts connections on one TCP port.
@@ -20,91 +23,92 @@ pub(crate) enum TaskKind {
     Handshake,
     /// One gRPC server over accepted connections.
     Serve,
-    /// Closes connections of identities that are no longer admitted.
-    Sweep,
-    /// Records hosts that joined after the backup from which the cluster was restored.
-    Forgotten,
-    /// Accepts agents.
-    Link,
+    /// Closes the connections of nodes, hosts and users whose access has been revoked.
+    CloseRevoked,
+    /// Records *forgotten* hosts: those that a restored cluster does not know, because they joined after its backup was made.
+    RecordForgottenHosts,
+    /// Accepts connections from agents.
+    AcceptAgents,
     /// One agent's connection.
     AgentLink,
     /// Relays one terminal or log stream between a client and a host.
     Relay,
-    /// Forwards the lease renewals of this node's agents to the leader.
+    /// Forwards lease renewals, the heartbeats of this node's agents, to the leader.
     Renewals,
-    /// Watches this node's contact to the leader.
-    Contact,
-    /// Compares this node's state with the others'.
+    /// Watches whether this node is in contact with the leader.
+    LeaderContact,
+    /// Compares this node's replicated state with that of the other nodes, and quarantines this node if it differs. A
+    /// quarantined node serves no requests until it has copied the majority's state.
     Quarantine,
-    /// Compares this node's clock with the other voters'.
+    /// Compares this node's clock with those of the other Raft voters.
     Clock,
-    /// Sends agents the addresses and keys of the nodes.
-    Trust,
+    /// Sends agents the addresses and public keys of the nodes that they can trust.
+    SendTrustedNodes,
     /// Tells agents which runners to run.
     Dispatch,
     /// Commits agents' reports about their runners.
     Ingest,
-    /// Watches leadership and owns the leader's loops.
+    /// Watches whether this node is the leader, and starts and stops the `LeaderLoop` tasks.
     Leader,
     /// One loop that only a leader runs.
     LeaderLoop,
-    /// Copies events to Postgres or publishes them to RabbitMQ.
+    /// Exports the cluster's history of events to Postgres or RabbitMQ.
     History,
     /// Counts events for the metrics.
-    Count,
+    CountEvents,
     /// Tells the cluster this node's current addresses.
     Announce,
-    /// Looks for nodes that have moved.
+    /// Looks for nodes whose addresses have changed.
     Discovery,
-    /// The HTTP port for Prometheus and probes.
+    /// Serves the HTTP port for Prometheus and health probes.
     Http,
-    /// One connection or stream of REST and the web page.
+    /// Serves one connection or stream of the REST API or the web page.
     Web,
     /// Renews this node's own certificate.
     Certificate,
-    /// Records which keys were removed.
+    /// Records in a file which public keys have been removed from the cluster.
     RemovedKeys,
     /// One subscription of an API client.
     Subscription,
-    /// Serves one host's calls about sessions, or runs the node's background work for sessions.
+    /// Serves one host's calls about coding-agent sessions, or runs the node's background work for sessions.
     Sessions,
 }
 
 /// What happens when a task returns an error or panics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OnError {
-    /// The node cannot do its work without it: the process exits and its supervisor starts it again.
+    /// The node cannot work without the task, so the process exits. A service manager such as systemd then restarts it.
     Fatal,
     /// The failure is only logged.
     Log,
 }
 
 impl TaskKind {
-    /// The task's name in the log, and what its failure leads to.
-    const fn policy(self) -> (&'static str, OnError) {
+    /// Returns the task's name in log messages, and what its failure leads to.
+    const fn name_and_policy(self) -> (&'static str, OnError) {
         match self {
             Self::Accept => ("accept", OnError::Fatal),
             Self::Handshake => ("handshake", OnError::Log),
             Self::Serve => ("serve", OnError::Fatal),
-            Self::Sweep => ("sweep", OnError::Fatal),
-            Self::Forgotten => ("forgotten", OnError::Fatal),
-            Self::Link => ("link", OnError::Fatal),
+            Self::CloseRevoked => ("sweep", OnError::Fatal),
+            Self::RecordForgottenHosts => ("forgotten", OnError::Fatal),
+            Self::AcceptAgents => ("link", OnError::Fatal),
             Self::AgentLink => ("agent link", OnError::Log),
             Self::Relay => ("relay", OnError::Log),
             Self::Renewals => ("renewals", OnError::Fatal),
-            Self::Contact => ("contact", OnError::Fatal),
+            Self::LeaderContact => ("contact", OnError::Fatal),
             Self::Quarantine => ("quarantine", OnError::Fatal),
             Self::Clock => ("clock", OnError::Fatal),
-            Self::Trust => ("trust", OnError::Fatal),
+            Self::SendTrustedNodes => ("trust", OnError::Fatal),
             Self::Dispatch => ("dispatch", OnError::Fatal),
             Self::Ingest => ("ingest", OnError::Fatal),
             Self::Leader => ("leader", OnError::Fatal),
             Self::LeaderLoop => ("leader loop", OnError::Fatal),
-            // A bug in the history export must not stop the node, which launches depend on. The next leader
-            // starts the task again.
+            // A bug in the history export must not stop the node, which is needed to start runners. Only the leader
+            // runs the export, and the next leader starts it again.
             Self::History => ("history", OnError::Log),
             Self::Sessions => ("sessions", OnError::Log),
-            Self::Count => ("count", OnError::Fatal),
+            Self::CountEvents => ("count", OnError::Fatal),
             Self::Announce => ("announce", OnError::Log),
             Self::Discovery => ("search", OnError::Log),
             Self::Http => ("http", OnError::Fatal),
@@ -116,58 +120,62 @@ impl TaskKind {
     }
 }
 
-/// The capacity of the channel for fatal failures. The first one ends the process, so a few are plenty.
-const FATAL_QUEUE: usize = 8;
+/// The capacity of the channel for fatal failures. The first failure ends the process, so the channel can be small.
+const FATAL_CHANNEL_CAPACITY: usize = 8;
 
-/// A group of tasks that is cancelled and awaited together. Groups form a tree: cancelling one cancels those below.
+/// A group of tasks that is cancelled and awaited together. Groups form a tree: cancelling a group cancels its children.
 #[derive(Debug, Clone)]
 pub(crate) struct Tasks {
     tracker: TaskTracker,
     token: CancellationToken,
-    /// Takes the message of a failure that must end the process.
-    fatal: mpsc::Sender<String>,
+    /// Failures that must end the process are reported here.
+    fatal_sender: mpsc::Sender<String>,
 }
 
 impl Tasks {
     /// Creates the root group, and the channel that receives the messages of fatal task failures.
     pub(crate) fn root() -> (Self, mpsc::Receiver<String>) {
-        let (fatal, fatal_errors) = mpsc::channel(FATAL_QUEUE);
-        (Self { tracker: TaskTracker::new(), token: CancellationToken::new(), fatal }, fatal_errors)
+        let (fatal_sender, fatal_errors) = mpsc::channel(FATAL_CHANNEL_CAPACITY);
+        (Self { tracker: TaskTracker::new(), token: CancellationToken::new(), fatal_sender }, fatal_errors)
     }
 
     /// Creates a child group, which is cancelled when this one is.
-    pub(crate) fn group(&self) -> Self {
-        Self { tracker: TaskTracker::new(), token: self.token.child_token(), fatal: self.fatal.clone() }
+    pub(crate) fn child_group(&self) -> Self {
+        Self {
+            tracker: TaskTracker::new(),
+            token: self.token.child_token(),
+            fatal_sender: self.fatal_sender.clone(),
+        }
     }
 
     /// The token that is cancelled when this group is stopped.
-    pub(crate) fn token(&self) -> &CancellationToken {
+    pub(crate) fn cancellation_token(&self) -> &CancellationToken {
         &self.token
     }
 
-    /// Spawns `task`. An error or panic is handled according to `TaskKind::policy`.
+    /// Spawns `task`. An error or panic is handled according to `TaskKind::name_and_policy`.
     pub(crate) fn spawn<E: Display>(
         &self,
         kind: TaskKind,
         task: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
-        let fatal = self.fatal.clone();
-        // An async block would store `task` twice, once captured and once awaited, and there are thousands of
-        // tasks.
-        let watched = AssertUnwindSafe(task).catch_unwind().map(move |end| match end {
+        let fatal_sender = self.fatal_sender.clone();
+        // This uses combinators to save memory, since there are thousands of tasks. An async block would store `task` twice:
+        // once captured and once awaited.
+        let watched = AssertUnwindSafe(task).catch_unwind().map(move |outcome| match outcome {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => handle_failure(kind, &error.to_string(), &fatal),
-            Err(_) => handle_failure(kind, "panicked (see the log above)", &fatal),
+            Ok(Err(error)) => handle_failure(kind, &error.to_string(), &fatal_sender),
+            Err(_) => handle_failure(kind, "panicked (see the log above)", &fatal_sender),
         });
         self.tracker.spawn(watched);
     }
 
-    /// Runs a task that has no error of its own.
+    /// Spawns a task that cannot return an error. A panic is handled as in [`Self::spawn`].
     pub(crate) fn spawn_infallible(&self, kind: TaskKind, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn(kind, task.map(Ok::<(), std::convert::Infallible>));
     }
 
-    /// Cancels the group and waits for its tasks, at most `grace`. False when some did not end in time.
+    /// Cancels the group and waits at most `grace` for its tasks. Returns whether all of them ended in time.
     pub(crate) async fn stop(&self, grace: Duration) -> bool {
         self.token.cancel();
         self.tracker.close();
@@ -175,14 +183,14 @@ impl Tasks {
     }
 }
 
-fn handle_failure(kind: TaskKind, message: &str, fatal: &mpsc::Sender<String>) {
-    let (name, on_error) = kind.policy();
+fn handle_failure(kind: TaskKind, message: &str, fatal_sender: &mpsc::Sender<String>) {
+    let (name, on_error) = kind.name_and_policy();
     match on_error {
         OnError::Log => tracing::debug!(task = name, %message, "task ended"),
         OnError::Fatal => {
             tracing::error!(task = name, %message, "task ended");
             // A full channel means that the process is about to exit for an earlier reason.
-            fatal.try_send(format!("{name} task: {message}")).ok();
+            fatal_sender.try_send(format!("{name} task: {message}")).ok();
         }
     }
 }
@@ -194,10 +202,10 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn a_panic_in_a_vital_task_is_announced_and_in_a_peer_task_is_not() {
+    async fn a_panic_is_reported_only_if_the_failure_of_its_task_is_fatal() {
         let (tasks, mut fatal_errors) = Tasks::root();
-        tasks.spawn_infallible(TaskKind::AgentLink, async { panic!("one peer") });
-        tasks.spawn_infallible(TaskKind::Dispatch, async { panic!("vital") });
+        tasks.spawn_infallible(TaskKind::AgentLink, async { panic!("only logged") });
+        tasks.spawn_infallible(TaskKind::Dispatch, async { panic!("fatal") });
         let message = tokio::time::timeout(TIMEOUT, fatal_errors.recv()).await.unwrap().unwrap();
         assert!(message.starts_with("dispatch task:"), "{message}");
         assert!(tasks.stop(TIMEOUT).await);
@@ -205,15 +213,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stopping_a_group_leaves_the_one_above_running() {
+    async fn stopping_a_group_cancels_its_children_but_not_its_parent() {
         let (tasks, _fatal_errors) = Tasks::root();
-        let group = tasks.group();
-        let token = group.token().clone();
+        let group = tasks.child_group();
+        let token = group.cancellation_token().clone();
         group.spawn_infallible(TaskKind::AgentLink, async move { token.cancelled().await });
         assert!(group.stop(TIMEOUT).await);
-        assert!(!tasks.token().is_cancelled());
-        let below = tasks.group();
+        assert!(!tasks.cancellation_token().is_cancelled());
+        let child = tasks.child_group();
         assert!(tasks.stop(TIMEOUT).await);
-        assert!(below.token().is_cancelled());
+        assert!(child.cancellation_token().is_cancelled());
     }
 }

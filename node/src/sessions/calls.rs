@@ -1,12 +1,16 @@
-//! Answers and authorizes the calls that hosts make about sessions. Most of them access the *store*, the
-//! nodes' replicated storage for session data.
+//! Answers and authorizes the calls that hosts make about sessions. A *session* is one conversation of a coding agent, with its
+//! files. Most calls access the *store*, the nodes' replicated storage for session data.
 //!
-//! A *run* is one start of a session's runner, and is identified by an *epoch*. Each run writes its own
-//! *journal* in the store. It continues from a committed *resume point*, which is the end of the previous
-//! journal. *Packs* hold the files of checkpoints. A *scope* is the part of the store that belongs to one
-//! session or one project. The cluster's *incarnation* is a number that each restore from a backup raises.
+//! - A *runner* is the command that the cluster runs for a session. A *run* is one start of that runner, identified by an
+//!   *epoch*.
+//! - Each run writes a *journal*, its record of the conversation, to the store.
+//! - A run continues from its *resume point*, the end of the previous run's journal, which is committed to the Raft log.
+//! - A *checkpoint* is a saved copy of the session's files at one moment. Its contents are stored in git *packs*.
+//! - A *scope* is the part of the store that belongs to one session or one project.
+//! - The cluster's *incarnation* is a number that increases with each restore from a backup.
 //!
-//! A host may read a session only while it has the newest run, and may write only the journals of its own runs.
+//! A host is allowed to read a session's data only while it has the session's newest run. It is allowed to write only the
+//! journals of its own runs, except after a restore.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -24,8 +28,9 @@ use super::{Sessions, check_version};
 use crate::api::error::{ApiError, Kind, Refusal};
 use crate::convert::{id, session};
 
-/// The most concurrent calls of a host. The limit is raised to this only at the host's first call, because
-/// QUIC reserves memory for each stream and most hosts of a large cluster are idle.
+/// The most concurrent calls of a host. A connection starts with a lower stream limit, which is raised to this value at the
+/// host's first call. That saves memory, because QUIC reserves memory for each allowed stream and most hosts of a large cluster
+/// are idle.
 const CALLS_MAX: u32 = 64;
 
 /// One run of a session, as claimed by the calling host.
@@ -38,35 +43,34 @@ pub(super) struct SessionRun {
 
 impl SessionRun {
     /// The run's epoch as the single number that names its journal in the store.
-    pub(super) fn number(self) -> u64 {
-        names::number(id::epoch(self.epoch))
+    pub(super) fn journal_number(self) -> u64 {
+        names::pack_epoch(id::epoch_to_proto(self.epoch))
     }
 }
 
-/// A host's relation to the session run that it names.
+/// The calling host's relation to the run that its call names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ownership {
     /// The host has the session's newest run.
     Current,
     /// The host had this run, but a later one has begun or the cluster was restored.
     Past,
-    /// Another host has the run, which is still starting. This host supplies a copy of the project's
-    /// directory for it.
+    /// Another host has the run, which is still starting. That host might lack the project's directory, so the calling host is
+    /// allowed to upload a copy of its own.
     Lender,
 }
 
-/// The facts that decide which parts of the store a host may use for one run.
+/// The facts that decide which parts of the store a host is allowed to use for one run.
 #[derive(Debug)]
 struct StoreAccess {
     ownership: Ownership,
     project: String,
-    /// The session uses this person's memory files. These are the notes that an agent program keeps across
-    /// sessions.
+    /// The user whose *memory files* the session uses. Memory files are the notes that a coding agent keeps across sessions.
     person: String,
 }
 
 impl Sessions {
-    /// Answers the calls on a host's connection until that is closed.
+    /// Answers the calls on a host's connection until the connection is closed.
     pub(crate) async fn serve(self, host: HostId, quic: quinn::Connection) {
         let mut calls = FuturesUnordered::new();
         loop {
@@ -83,7 +87,8 @@ impl Sessions {
 
     async fn serve_call(&self, host: HostId, mut send: quinn::SendStream, recv: quinn::RecvStream) {
         let Ok(Some(call)) = FrameReader::new(recv).next::<HostCall>().await else { return };
-        // A call that only waits is abandoned when the host stops listening. All others run to their end.
+        // A call that only waits for users' answers is abandoned when the host stops listening. All other calls run to
+        // completion.
         let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_)));
         let answer = tokio::select! {
             answer = Box::pin(self.answer(host, call)) => answer,
@@ -94,7 +99,7 @@ impl Sessions {
             let Refusal { kind, message, next, .. } = error.into();
             let (code, message) = match kind {
                 _ if deleted => ("deleted", message),
-                // `passing` means that the failure is temporary.
+                // The code `passing` tells the host that the failure is temporary.
                 Kind::Unavailable | Kind::DeadlineExceeded => ("passing", message),
                 _ if next.is_empty() => ("refused", message),
                 _ => ("refused", format!("{message}; next: {next}")),
@@ -111,17 +116,22 @@ impl Sessions {
 
     /// Executes one call. `words` in a call or an answer is a list of strings whose meaning depends on the call.
     async fn answer(&self, host: HostId, call: HostCall) -> Result<HostAnswer, ApiError> {
+        // Fail while some nodes might still run an old release that does not support sessions.
         self.raft.read(check_version)?;
-        let epoch = id::epoch_of(call.epoch.unwrap_or_default());
+        let epoch = id::epoch_from_proto(call.epoch.unwrap_or_default());
         let session_run = SessionRun { host, session: call.session.parse().unwrap_or_default(), epoch };
         let mut answer = HostAnswer::default();
         match call.call {
             Some(Call::Open(open)) => {
+                // `impatient` lets the run start even if the previous host has not uploaded the end of its journal.
                 answer.data = Box::pin(self.open_run(session_run, open.impatient)).await?
             }
-            Some(Call::Borrow(_)) => answer.data = Box::pin(self.borrow(session_run)).await?,
+            // The host lacks the project's directory, and asks for a copy from another host.
+            Some(Call::Borrow(_)) => {
+                answer.data = Box::pin(self.fetch_project_directory(session_run)).await?
+            }
             Some(Call::Secrets(_)) => {
-                answer.words = self.raft.read(|state| secrets(state, session_run)).unwrap_or_default()
+                answer.words = self.raft.read(|state| secret_values(state, session_run)).unwrap_or_default()
             }
             Some(Call::Store(request)) => {
                 let store_access = self.store_access(session_run).await?;
@@ -133,27 +143,36 @@ impl Sessions {
                         "host {host} has no right to this part of the store"
                     )));
                 }
+                // `Discard` deletes a pack of a checkpoint, which is safe only if no later run needs it. `linearize` waits until
+                // this node's state is up to date.
                 if matches!(request.verb, Some(Verb::Discard(_))) {
                     self.raft.linearize().await?;
-                    if self.raft.read(|state| has_successor(state, session_run)) {
+                    if self.raft.read(|state| might_have_successor(state, session_run)) {
                         return Err(ApiError::Denied(
                             "a later run of the session may start from this checkpoint".into(),
                         ));
                     }
                 }
+                // Execute the request in the store.
                 answer.store = Some(self.call(request).await?);
             }
-            Some(Call::Usage(reports)) => answer.usage = Some(Box::pin(self.charge(host, reports)).await?),
+            // The host reports how many language-model tokens its sessions have used.
+            Some(Call::Usage(reports)) => {
+                answer.usage = Some(Box::pin(self.charge_usage(host, reports)).await?)
+            }
+            // A runner on the host calls the cluster's API.
             Some(Call::Runner(call)) => {
                 let unavailable =
                     || stratavore_raft::ReadError::Unavailable("this node is starting or stopping".into());
                 let api = self.api.get().and_then(std::sync::Weak::upgrade).ok_or_else(unavailable)?;
-                answer.runner = Some(crate::grpc::from_runner::answer(&api, host, call).await);
+                answer.runner = Some(crate::grpc::from_runner::handle_call(&api, host, call).await);
             }
+            // The host reports the current summary of each of its sessions.
             Some(Call::Notes(notes)) => {
-                let notes = notes.notes.into_iter().filter_map(note_of).collect();
+                let notes = notes.notes.into_iter().filter_map(note_from_proto).collect();
                 self.propose(Actor::Host(host), Command::NoteSessions(NoteSessions { host, notes })).await?;
             }
+            // The host reports which coding agents it has installed.
             Some(Call::Programs(v1::Words { words })) => {
                 self.propose(
                     Actor::Host(host),
@@ -161,43 +180,54 @@ impl Sessions {
                 )
                 .await?;
             }
-            Some(Call::MemoryPressure(memory)) => {
+            Some(Call::MemoryPressure(is_low_on_memory)) => {
                 self.raft.linearize().await?;
-                if self.raft.read(|state| state.host(host).is_some_and(|row| row.memory_pressure != memory)) {
-                    self.propose(Actor::Host(host), Command::NotePressure(NotePressure { host, memory }))
-                        .await?;
+                if self
+                    .raft
+                    .read(|state| state.host(host).is_some_and(|row| row.memory_pressure != is_low_on_memory))
+                {
+                    self.propose(
+                        Actor::Host(host),
+                        Command::NotePressure(NotePressure { host, memory_pressure: is_low_on_memory }),
+                    )
+                    .await?;
                 }
             }
+            // A coding agent asks its user a question.
             Some(Call::Question(asked)) => {
                 answer.words = vec![Box::pin(self.open_question(session_run, asked)).await?]
             }
+            // The host reports how such a question has ended.
             Some(Call::Receipt(receipt)) => Box::pin(self.settle_question(session_run, receipt)).await?,
             Some(Call::AwaitAnswers(ids)) => answer.questions = self.await_answers(host, &ids.words).await,
             // The host lists the sessions whose files it holds, and learns which of them are deleted.
             Some(Call::Held(v1::Words { words })) => {
                 answer.words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();
             }
-            None => return Err(ApiError::NoMethod("this node does not know that call".into())),
+            None => return Err(ApiError::UnknownMethod("this node does not know that call".into())),
         }
         Ok(answer)
     }
 
-    /// Works out the host's access for this run, or `None` if it has none. For an earlier run, the journal says which host had it.
+    /// Returns the host's access for this run, or `None` if it has none. If the run is not the newest, the first record of its
+    /// journal says which host had the run.
     async fn store_access(&self, session_run: SessionRun) -> Result<Option<StoreAccess>, ApiError> {
         if let Some(store_access) = self.raft.read(|state| access_from_state(state, session_run)) {
             return Ok(Some(store_access));
         }
-        // The resume point may have been committed through another node a moment ago.
+        // This node might be behind and lack the run's resume point. Wait until it has caught up, and try again.
         self.raft.linearize().await?;
         if let Some(store_access) = self.raft.read(|state| access_from_state(state, session_run)) {
             return Ok(Some(store_access));
         }
         let scope = session_run.session.to_string();
-        let end =
-            conversation::ends(self, &scope).await?.into_iter().find(|end| end.epoch == session_run.number());
+        let end = conversation::journal_ends(self, &scope)
+            .await?
+            .into_iter()
+            .find(|end| end.epoch == session_run.journal_number());
         let Some(end) = end else {
-            // A restored cluster may have lost the journal, and with it the record of which host wrote it.
-            // Let the host upload it again (rule S6 in docs/protocol.md).
+            // A restored cluster might have lost the journal, and with it the record of which host wrote it.
+            // Let the host upload the journal again (rule S6 in docs/protocol.md).
             let is_lost = session_run.epoch.incarnation < self.raft.read(State::incarnation);
             return Ok(is_lost.then(|| StoreAccess {
                 ownership: Ownership::Past,
@@ -205,22 +235,28 @@ impl Sessions {
                 person: String::new(),
             }));
         };
-        let begin = conversation::begin(self, &scope, end).await?;
-        let store_access =
-            StoreAccess { ownership: Ownership::Past, project: begin.project, person: begin.person };
-        Ok((begin.host == session_run.host.as_str()).then_some(store_access))
+        let first_record = conversation::read_begin_record(self, &scope, end).await?;
+        let store_access = StoreAccess {
+            ownership: Ownership::Past,
+            project: first_record.project,
+            person: first_record.person,
+        };
+        Ok((first_record.host == session_run.host.as_str()).then_some(store_access))
     }
 }
 
-/// Whether a later run or a fork may already have chosen its resume point, and so may depend on a checkpoint
-/// that this run wants to discard (rule S2).
-fn has_successor(state: &State, session_run: SessionRun) -> bool {
+/// Whether a later run, or a *fork* (a new session that copies this one), might already have chosen its resume point. If so, it
+/// might depend on a checkpoint that this run wants to discard (rule S2).
+fn might_have_successor(state: &State, session_run: SessionRun) -> bool {
     let Some(session) = state.session(session_run.session) else { return true };
-    let epochs =
-        [session.resume_point.map(|point| point.epoch), session.owner(state).and_then(|owner| owner.epoch)];
+    let epochs = [
+        session.resume_point.map(|point| point.epoch),
+        session.owning_runner(state).and_then(|owner| owner.epoch),
+    ];
     let scope = session_run.session.to_string();
+    // A fork's origin is the session that it copies. `uncopied_origin` returns it only until the copy has been made.
     epochs.into_iter().any(|epoch| epoch > Some(session_run.epoch))
-        || state.sessions().any(|fork| fork.awaited_origin().is_some_and(|origin| origin.scope == scope))
+        || state.sessions().any(|fork| fork.uncopied_origin().is_some_and(|origin| origin.scope == scope))
 }
 
 /// The host's access according to the replicated state, which knows only the session's newest run.
@@ -244,17 +280,19 @@ fn access_from_state(state: &State, session_run: SessionRun) -> Option<StoreAcce
 impl StoreAccess {
     fn allows(&self, session_run: SessionRun, incarnation: u64, request: &StoreRequest) -> bool {
         let (Some(key), Some(verb)) = (&request.key, &request.verb) else { return false };
-        // An object is a file that is not a journal, such as a pack.
+        // `key.epoch` is the number of a journal. It is 0 for an *object*, which is any other file, such as a pack.
         let is_object = |prefix: &str| key.epoch == 0 && key.file.starts_with(prefix);
         let (is_current, has_run) =
             (self.ownership == Ownership::Current, self.ownership != Ownership::Lender);
-        let is_memory = is_object(&names::memory(&self.person));
+        let is_memory = is_object(&names::memory_prefix(&self.person));
         if key.scope == session_run.session.to_string() {
-            // After a restore, a host may also upload the earlier journals from which its own run continued.
-            let maybe_lost = key.epoch < session_run.number()
-                && names::epoch(key.epoch).incarnation < incarnation
+            // After a restore, a host is also allowed to upload the earlier journals from which its own run continued. A
+            // cluster that was never restored has incarnation 1.
+            let maybe_lost = key.epoch < session_run.journal_number()
+                && names::unpack_epoch(key.epoch).incarnation < incarnation
                 && incarnation > 1;
-            let is_journal = key.file == names::JOURNAL && (key.epoch == session_run.number() || maybe_lost);
+            let is_journal =
+                key.file == names::JOURNAL && (key.epoch == session_run.journal_number() || maybe_lost);
             return match verb {
                 Verb::List(_) => true,
                 Verb::Read(_) => is_current,
@@ -262,13 +300,15 @@ impl StoreAccess {
                 Verb::Discard(_) => is_current && is_object(names::PACK),
             };
         }
-        // Outside the session's own scope, only the scope of its project may be used.
+        // Outside the session's own scope, only the scope of its project is accessible. There, `HISTORY` files describe the
+        // stored git history, and `SETTINGS_PREFIX` files hold a user's settings for a coding agent.
         key.scope.strip_prefix(names::PROJECT) == Some(&self.project)
             && match verb {
                 Verb::List(_) => true,
                 Verb::Read(_) => {
                     is_object(names::HISTORY)
-                        || (is_current && (is_object(names::PACK) || is_object(names::HOME) || is_memory))
+                        || (is_current
+                            && (is_object(names::PACK) || is_object(names::SETTINGS_PREFIX) || is_memory))
                 }
                 Verb::Append(_) => {
                     is_object(names::HISTORY) || is_object(names::PACK) || (has_run && is_memory)
@@ -278,10 +318,11 @@ impl StoreAccess {
     }
 }
 
-/// The values of the secrets that this run's runner was given. An agent asks for them after a restart,
-/// because hosts do not store secrets.
-fn secrets(state: &State, session_run: SessionRun) -> Option<Vec<String>> {
+/// Returns the values of the secrets that this run's runner was given. Hosts do not store secrets, so a host agent asks for them
+/// again after it restarts.
+fn secret_values(state: &State, session_run: SessionRun) -> Option<Vec<String>> {
     let matches_run = |runner: &&stratavore_model::RunnerRecord| {
+        // The run is either one of the runner's earlier starts or its current one.
         let earlier = runner.earlier.iter().map(|start| (start.host, start.epoch));
         runner.spec.session.as_ref().is_some_and(|spec| spec.id == session_run.session)
             && earlier
@@ -289,13 +330,13 @@ fn secrets(state: &State, session_run: SessionRun) -> Option<Vec<String>> {
                 .any(|start| start == (session_run.host, session_run.epoch))
     };
     let runner = state.runners_on(session_run.host).chain(state.runners()).find(matches_run)?;
-    Some(secret::variables(state, &runner.created_by, &runner.project).into_values().collect())
+    Some(secret::variables_for_runner(state, &runner.created_by, &runner.project).into_values().collect())
 }
 
-fn note_of(note: v1::SessionNote) -> Option<SessionNote> {
+fn note_from_proto(note: v1::SessionNote) -> Option<SessionNote> {
     Some(SessionNote {
         session: note.session.parse().ok()?,
-        epoch: id::epoch_of(note.epoch?),
+        epoch: id::epoch_from_proto(note.epoch?),
         summary: session::summary_of(note.summary?),
     })
 }
@@ -305,25 +346,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_reads_what_is_placed_on_it_and_writes_into_its_own_epoch() {
+    fn a_host_reads_only_while_it_has_the_newest_run_and_writes_only_its_own_journal() {
         use Ownership::{Current, Lender, Past};
         let epoch = Epoch { incarnation: 1, index: 9 };
         let session_run = SessionRun { host: HostId::from_random([1; 10]), session: Uuid::max(), epoch };
-        let (own, at) = (session_run.session.to_string(), session_run.number());
+        let (own_scope, number) = (session_run.session.to_string(), session_run.journal_number());
         let (read, write) = (Verb::Read(1), Verb::Append("x".into()));
         let cases: [(_, _, &[Ownership]); 12] = [
-            (names::journal(&own, at), &write, &[Current, Past]),
-            (names::journal(&own, at - 1), &write, &[]),
-            (names::journal(&own, 0), &write, &[]),
-            (names::journal(&own, at + 1), &write, &[]),
-            (names::journal(&own, at - 1), &read, &[Current]),
-            (names::journal(&Uuid::nil().to_string(), at), &read, &[]),
-            (names::journal(&own, at), &Verb::Discard(true), &[]),
-            (names::object(&own, "pack.1"), &Verb::Discard(true), &[Current]),
-            (names::shared("web", "pack.1"), &write, &[Current, Past, Lender]),
-            (names::shared("other", "pack.1"), &read, &[]),
-            (names::shared("web", &names::memory("user:b")), &read, &[]),
-            (names::shared("web", "home.1"), &write, &[]),
+            (names::journal(&own_scope, number), &write, &[Current, Past]),
+            (names::journal(&own_scope, number - 1), &write, &[]),
+            (names::journal(&own_scope, 0), &write, &[]),
+            (names::journal(&own_scope, number + 1), &write, &[]),
+            (names::journal(&own_scope, number - 1), &read, &[Current]),
+            (names::journal(&Uuid::nil().to_string(), number), &read, &[]),
+            (names::journal(&own_scope, number), &Verb::Discard(true), &[]),
+            (names::object(&own_scope, "pack.1"), &Verb::Discard(true), &[Current]),
+            (names::project_object("web", "pack.1"), &write, &[Current, Past, Lender]),
+            (names::project_object("other", "pack.1"), &read, &[]),
+            (names::project_object("web", &names::memory_prefix("user:b")), &read, &[]),
+            (names::project_object("web", "home.1"), &write, &[]),
         ];
         for (key, verb, allowed) in cases {
             let request = StoreRequest { key: Some(key), verb: Some(verb.clone()), ..Default::default() };

@@ -1,18 +1,22 @@
-//! Provides the initial content of a new session in the *store*, the nodes' replicated storage for session
-//! data. The content has one of two sources. The first is the session's *origin*: an upload, or the session
-//! that it forks. The second is a project directory that another host has. Because the content is copied,
-//! deleting one session does not affect another.
+//! Provides the initial content of a new coding-agent session in the *store*, the nodes' replicated storage for session data.
+//! The content comes from one of two sources:
 //!
-//! In the store, a *scope* holds one session's data, a *journal* records its conversation and its
-//! checkpoints, and *packs* hold the files (the *tree*) of those checkpoints. A `Mark` is the journal record of
-//! one checkpoint. A *turn* is the agent's work on one message.
+//! - The session's *origin*: files that a user has uploaded, or the session of which the new session is a fork.
+//! - The project's directory on another host, if the session's own host does not have that directory.
+//!
+//! The content is copied, so deleting one session does not affect another.
+//!
+//! In the store, a *scope* holds one session's data. A *journal* records the session's conversation and its *checkpoints*,
+//! which are snapshots of its files (its *tree*). A `CheckpointRecord` is the journal record of one checkpoint, and *packs* hold
+//! the checkpoint's files. A *turn* is the coding agent's work on one message. A session can be run several times. Each *run* has
+//! a number, its *epoch*, and writes a journal of its own.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use stratavore_journal::conversation::{self, Records, is_of_turn};
+use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::remote::{self, PIECE_BYTES};
-use stratavore_journal::{Mark, Point, Record, Why, names};
+use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names};
 use stratavore_model::session::{self, Origin};
 use stratavore_model::{Actor, Code, HostId, HostState, Rejected, SessionRecord, State};
 use stratavore_proto::v1::store_request::Verb;
@@ -20,78 +24,96 @@ use stratavore_proto::v1::{self, StoreKey, attach_response, host_stream_reply, s
 use stratavore_store::Error;
 
 use super::calls::SessionRun;
-use super::{Sessions, key_of};
+use super::{Sessions, store_key_from_proto};
 use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::peer::terminal::HostRoute;
 
-/// How many other sessions of the project, newest first, are searched for a copy of the directory.
+/// The maximum number of siblings that are searched for a copy of the project's directory, newest first. A *sibling* is another
+/// session with the same project and directory.
 const SIBLINGS_MAX: usize = 16;
 
 impl Sessions {
-    /// Copies the origin's conversation and checkpoints into journal 0 of `session`. Every attempt writes the
-    /// same bytes, so retrying is safe.
-    pub(super) async fn copy(&self, origin: &Origin, session: &SessionRecord) -> Result<(), ApiError> {
+    /// Copies the origin's conversation and checkpoints into journal 0 of `session`, which precedes the journals of its runs.
+    /// Every attempt writes the same bytes, so retrying is safe.
+    pub(super) async fn copy_origin(&self, origin: &Origin, session: &SessionRecord) -> Result<(), ApiError> {
+        // `end` is the position in the origin's journals up to which they are copied.
         let (scope, end) =
             (session.id.to_string(), Point { epoch: origin.end.epoch, offset: origin.end.offset });
         let key = names::journal(&scope, 0);
         let mut records = Records::until(self, &origin.scope, Some(end)).await?;
-        // `out` buffers the new journal, of which `written` bytes are stored. `copied` has the names of the packs that were copied.
-        let (mut out, mut written, mut copied) = (Vec::new(), 0, BTreeSet::new());
-        Record::Begin(Box::default()).write(&mut out);
-        // A turn's checkpoint is recorded a few lines after the turn's end, so the two are tracked separately:
-        // `has_conversation` and `has_tree` say that each has been copied up to the requested turn.
-        // `within_turn` is the newest checkpoint that was taken in the middle of a turn. It is copied only if no other follows it.
-        let (mut has_conversation, mut has_tree, mut within_turn) = (origin.turn == Some(0), false, None);
-        while !(has_conversation && has_tree)
+        // `buffer` holds the part of the new journal that is not stored yet.
+        let (mut buffer, mut stored_bytes, mut copied_pack_names) = (Vec::new(), 0, BTreeSet::new());
+        Record::Begin(Box::default()).write(&mut buffer);
+        // `origin.turn`, if set, is the last turn to copy. A turn's checkpoint comes a few records after the turn's end, so the
+        // loop finishes copying the conversation before it finishes copying the tree. `is_conversation_done` and `is_tree_done`
+        // track the two separately.
+        //
+        // `mid_turn_checkpoint` is the newest checkpoint that was taken during a turn (reason `Work`). It is copied only if no
+        // other checkpoint follows it.
+        let (mut is_conversation_done, mut is_tree_done, mut mid_turn_checkpoint) =
+            (origin.turn == Some(0), false, None);
+        while !(is_conversation_done && is_tree_done)
             && let Some(record) = records.next(self).await?
         {
             match &record {
-                Record::Line { .. } | Record::Said { .. } | Record::Turn(_) if !has_conversation => {
-                    has_conversation =
+                // These records make up the conversation: a raw transcript line, a message for display, and the end of a turn.
+                Record::Line { .. } | Record::Said { .. } | Record::Turn(_) if !is_conversation_done => {
+                    is_conversation_done =
                         matches!(record, Record::Turn(turn) if origin.turn.is_some_and(|last| turn >= last));
-                    record.write(&mut out);
+                    record.write(&mut buffer);
                 }
-                Record::Checkpoint(mark) if mark.why == Why::Work => within_turn = Some(mark.clone()),
-                Record::Checkpoint(mark) if !has_tree => {
-                    (has_tree, within_turn) = (origin.turn.is_some_and(|turn| is_of_turn(mark, turn)), None);
-                    self.copy_packs(mark, &origin.scope, &scope, &mut copied).await?;
-                    record.write(&mut out);
+                Record::Checkpoint(checkpoint_record) if checkpoint_record.why == CheckpointReason::Work => {
+                    mid_turn_checkpoint = Some(checkpoint_record.clone())
+                }
+                Record::Checkpoint(checkpoint_record) if !is_tree_done => {
+                    (is_tree_done, mid_turn_checkpoint) =
+                        (origin.turn.is_some_and(|turn| covers_turn(checkpoint_record, turn)), None);
+                    self.copy_packs(checkpoint_record, &origin.scope, &scope, &mut copied_pack_names).await?;
+                    record.write(&mut buffer);
                 }
                 _ => {}
             }
-            if out.len() >= PIECE_BYTES as usize {
-                written = self.append_all(&key, written, std::mem::take(&mut out).into()).await?;
+            if buffer.len() >= PIECE_BYTES as usize {
+                stored_bytes =
+                    self.append_all(&key, stored_bytes, std::mem::take(&mut buffer).into()).await?;
             }
         }
-        if let Some(mark) = within_turn {
-            self.copy_packs(&mark, &origin.scope, &scope, &mut copied).await?;
-            Record::Checkpoint(mark).write(&mut out);
+        if let Some(checkpoint_record) = mid_turn_checkpoint {
+            self.copy_packs(&checkpoint_record, &origin.scope, &scope, &mut copied_pack_names).await?;
+            Record::Checkpoint(checkpoint_record).write(&mut buffer);
         }
-        Record::End { cut: false, by_itself: false }.write(&mut out);
-        self.append_all(&key, written, out.into()).await.map(drop)
+        // The flags say how a run's coding agent ended: stopped during a turn (`cut`), or exited on its own (`by_itself`). No
+        // coding agent has run for this journal, so both are false.
+        Record::End { cut: false, by_itself: false }.write(&mut buffer);
+        self.append_all(&key, stored_bytes, buffer.into()).await.map(drop)
     }
 
-    /// Copies the packs of a checkpoint. Packs that the store has lost are skipped, which affects only a
-    /// later reader of this checkpoint.
+    /// Copies the packs of a checkpoint from one scope to another. A pack that the store has lost is skipped. That causes an
+    /// error only if someone later reads this checkpoint.
     async fn copy_packs(
         &self,
-        mark: &Mark,
-        from: &str,
-        to: &str,
-        copied: &mut BTreeSet<String>,
+        checkpoint_record: &CheckpointRecord,
+        from_scope: &str,
+        to_scope: &str,
+        copied_pack_names: &mut BTreeSet<String>,
     ) -> Result<(), ApiError> {
-        for pack in &mark.checkpoint.packs {
+        for pack in &checkpoint_record.checkpoint.packs {
             // A shared pack belongs to the project, so the new session can read it where it is.
-            if pack.shared || !copied.insert(pack.name.clone()) {
+            if pack.shared || !copied_pack_names.insert(pack.name.clone()) {
                 continue;
             }
-            let (source, target) = (names::pack(from, "", pack), names::pack(to, "", pack));
-            // `secure` makes sure that a majority of nodes has the data, and returns its length. An interrupted copy continues.
-            let end = self.store.secure(&key_of(source.clone())).await?;
-            let mut offset = self.store.secure(&key_of(target.clone())).await?;
+            // `names::pack` needs the project's name only for a shared pack, so it can be empty here.
+            let project = "";
+            let (source, target) =
+                (names::pack(from_scope, project, pack), names::pack(to_scope, project, pack));
+            // These two calls only serve to get the lengths of the source and the target. The nodes' replicas of a pack can
+            // differ in length, so `replicate_longest_copy` writes the longest one it finds to a majority and returns its length.
+            let end = self.store.replicate_longest_copy(&store_key_from_proto(source.clone())).await?;
+            let mut offset = self.store.replicate_longest_copy(&store_key_from_proto(target.clone())).await?;
+            // Starting at the target's length resumes an earlier attempt that was interrupted.
             while offset < end {
-                let data = remote::piece(self, &source, offset, end).await?;
+                let data = remote::read_piece(self, &source, offset, end).await?;
                 offset = self.append_all(&target, offset, data).await?;
             }
         }
@@ -103,7 +125,7 @@ impl Sessions {
         while !data.is_empty() {
             let piece = data.split_to(data.len().min(PIECE_BYTES as usize));
             let end = offset + piece.len() as u64;
-            if remote::ask(self, key, offset, Verb::Append(piece)).await?.length < end {
+            if remote::call_store(self, key, offset, Verb::Append(piece)).await?.length < end {
                 return Err(Error::Unavailable("the store has lost a part of the copy".into()).into());
             }
             offset = end;
@@ -111,32 +133,33 @@ impl Sessions {
         Ok(offset)
     }
 
-    /// Gets the project directory for a session whose host lacks it, and returns it as a checkpoint in JSON. It comes from a
-    /// host that has the directory or, failing that, from the first checkpoint of another session that
-    /// started there.
-    pub(super) async fn borrow(&self, session_run: SessionRun) -> Result<Bytes, ApiError> {
+    /// Gets the project's directory for a session whose host lacks it, and returns it as a checkpoint in JSON. It first asks
+    /// the other hosts. If none of them can provide the directory, it uses the checkpoint that a sibling took when it started.
+    pub(super) async fn fetch_project_directory(&self, session_run: SessionRun) -> Result<Bytes, ApiError> {
+        // `session_run` is the run that needs the directory, and `person` is the user who launched it.
         let (session, person) = self.current_run(session_run)?;
-        let (hosts, siblings) = self.raft.read(|state| sources(state, &session, session_run.host));
+        let (hosts, siblings) = self.raft.read(|state| directory_sources(state, &session, session_run.host));
         for host in hosts {
             if let Some(checkpoint) = self.request_from_host(host, &session, &person, session_run).await {
                 return Ok(checkpoint);
             }
         }
         for sibling in siblings {
-            let end = conversation::ends(self, &sibling).await?.pop();
+            let end = conversation::journal_ends(self, &sibling).await?.pop();
             let mut records = Records::until(self, &sibling, end).await?;
             while let Some(record) = records.next(self).await? {
-                let Record::Checkpoint(mark) = record else { continue };
-                if mark.why != Why::Start {
+                let Record::Checkpoint(checkpoint_record) = record else { continue };
+                if checkpoint_record.why != CheckpointReason::Start {
                     break;
                 }
-                self.copy_packs(&mark, &sibling, &session.id.to_string(), &mut BTreeSet::new()).await?;
-                return Ok(serde_json::to_vec(&mark.checkpoint).unwrap_or_default().into());
+                self.copy_packs(&checkpoint_record, &sibling, &session.id.to_string(), &mut BTreeSet::new())
+                    .await?;
+                return Ok(serde_json::to_vec(&checkpoint_record.checkpoint).unwrap_or_default().into());
             }
         }
         let message = format!("workdir_missing: neither a host nor the store has {}", session.spec.workdir);
-        let next = format!("send your tree along: stratavore launch {} --from .", session.project);
-        Err(Rejected::new(Code::NoHost, message, next).into())
+        let next_step = format!("upload your local files: stratavore launch {} --from .", session.project);
+        Err(Rejected::new(Code::NoHost, message, next_step).into())
     }
 
     /// Asks `host` to upload its copy of the directory, and returns the resulting checkpoint.
@@ -150,9 +173,10 @@ impl Sessions {
         let (route, _) = self
             .raft
             .read(|state| HostRoute::for_host(state.host(host)?, self.node, &self.hub, &self.channels))?;
+        // A `LendStream` request asks a host to upload a directory for a session that runs on another host.
         let lend = v1::LendStream {
             session: session.id.to_string(),
-            epoch: Some(id::epoch(session_run.epoch)),
+            epoch: Some(id::epoch_to_proto(session_run.epoch)),
             project: session.project.to_string(),
             directory: session.spec.workdir.clone(),
             person: person.to_string(),
@@ -160,35 +184,43 @@ impl Sessions {
         };
         let (_requests, mut replies) =
             route.open(host, person, stream_header::Request::Lend(lend)).await.ok()?;
+        // The host's answer reuses the message type for the output of an attached terminal. Its data is the checkpoint.
         let host_stream_reply::Reply::Attach(reply) = replies.next().await.ok()?? else { return None };
         let attach_response::Message::Output(output) = reply.message? else { return None };
         Some(output.data)
     }
 }
 
-/// Returns where the directory may be found: the hosts to ask, starting with those where a session has worked
-/// in it, and the scopes of other sessions that started from it.
-fn sources(state: &State, session: &SessionRecord, requesting_host: HostId) -> (Vec<HostId>, Vec<String>) {
+/// Returns the places that might have the project's directory: the hosts to ask, and the scopes of the siblings. Hosts on which
+/// a sibling has worked directly in that directory come first.
+fn directory_sources(
+    state: &State,
+    session: &SessionRecord,
+    requesting_host: HostId,
+) -> (Vec<HostId>, Vec<String>) {
     let mut siblings: Vec<_> = state
         .sessions()
         .filter(|other| other.project == session.project && other.spec.workdir == session.spec.workdir)
         .filter(|other| other.id != session.id && !other.summary.checkpoint.is_empty())
         .filter(|other| {
+            // A `Scratch` session began in an empty directory, so it has no copy of the project's directory.
             other.spec.session.as_ref().is_some_and(|spec| spec.workspace != session::Workspace::Scratch)
         })
         .collect();
     siblings.sort_by_key(|other| std::cmp::Reverse(other.created_at));
+    // `summary.tree` is the path of a session's files on its host, and `resume_point` names the host of its latest run.
     let worked_in_dir = siblings.iter().filter(|other| other.summary.tree == session.spec.workdir);
-    let likely: BTreeSet<_> = worked_in_dir.filter_map(|other| Some(other.resume_point?.host)).collect();
+    let likely_hosts: BTreeSet<_> =
+        worked_in_dir.filter_map(|other| Some(other.resume_point?.host)).collect();
     let mut hosts: Vec<_> = state
         .hosts()
         .filter(|host| host.id != requesting_host && host.state == HostState::Ready)
-        .filter(|host| host.features.iter().any(|feature| feature == session::FEATURE))
-        // A host that lacks the session's isolation mode would read the directory with its agent's privileges
-        // instead of the user's.
+        .filter(|host| host.features.iter().any(|feature| feature == session::SESSIONS_FEATURE))
+        // An isolated session runs under its user's own Unix account. A host that does not support isolation would read the
+        // directory with the privileges of its daemon instead of the user's.
         .filter(|host| session.spec.isolation.is_offered_by(host))
         .map(|host| host.id)
         .collect();
-    hosts.sort_by_key(|host| !likely.contains(host));
+    hosts.sort_by_key(|host| !likely_hosts.contains(host));
     (hosts, siblings.iter().take(SIBLINGS_MAX).map(|other| other.id.to_string()).collect())
 }

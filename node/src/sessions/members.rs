@@ -1,5 +1,5 @@
-//! Implements the `Cluster` trait, through which this node's session store learns who the nodes are and calls the stores
-//! of the other nodes. The store is the replicated storage for the conversations and files of sessions.
+//! The *session store* is the replicated storage for the conversations and files of coding-agent sessions. This module implements
+//! the `Cluster` trait, through which this node's store learns which nodes exist and calls the stores of the other nodes.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,7 +16,7 @@ use crate::peer::channels::Channels;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The cluster as the store of one node sees it.
-pub(super) struct Members {
+pub(super) struct ClusterView {
     /// This node.
     pub(super) node: NodeId,
     pub(super) raft: Handle,
@@ -24,8 +24,8 @@ pub(super) struct Members {
     pub(super) channels: Channels,
 }
 
-impl Cluster for Members {
-    fn me(&self) -> u64 {
+impl Cluster for ClusterView {
+    fn own_node_id(&self) -> u64 {
         self.node.0
     }
 
@@ -38,20 +38,21 @@ impl Cluster for Members {
         self.raft.leadership().borrow().is_leader
     }
 
-    /// Whether nothing was ever stored in this cluster.
+    /// Whether the session store has never been used in this cluster.
     fn is_unused(&self) -> bool {
-        !self.raft.read(super::has_store)
+        !self.raft.read(super::was_store_used)
     }
 
-    /// The keys that encrypt the store's copy in object storage. They derive from the private key of the CA that the
-    /// cluster was created with, which every backup contains.
+    /// The keys that encrypt the archive, which is the store's copy in object storage. At present there is one key, derived from
+    /// the private key of the cluster's first certificate authority (CA). Every backup contains that private key, so a restored
+    /// cluster can read the archive.
     fn archive_keys(&self) -> Vec<[u8; 32]> {
-        let derived = |secret: &[u8]| {
+        let derive_key = |secret: &[u8]| {
             Sha256::new_with_prefix("stratavore archive 1").chain_update(secret).finalize().into()
         };
         self.raft.read(|state| {
             // `first_ca` returns the certificate and the key.
-            state.cluster().map(|cluster| derived(cluster.first_ca().1.reveal())).into_iter().collect()
+            state.cluster().map(|cluster| derive_key(cluster.first_ca().1.reveal())).into_iter().collect()
         })
     }
 

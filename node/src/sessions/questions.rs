@@ -1,6 +1,8 @@
-//! Handles the questions that agent programs ask people, such as requests for permission. A host reports a
-//! question, waits for the answer with a long poll, and reports how the question ended (rule S7 in
-//! docs/protocol.md).
+//! Handles the questions that coding agents ask people, such as requests for permission (rule S7 in docs/protocol.md). The
+//! coding agent's host makes three calls to a node: it reports the question, waits for the answer with a long poll, and finally
+//! reports how the question ended.
+//!
+//! A *session* is one conversation with a coding agent, and an *epoch* identifies one start of a session.
 
 use std::time::Duration;
 
@@ -19,15 +21,17 @@ use crate::api::error::ApiError;
 /// The time limit of one long poll, after which the host polls again.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until a question may have changed, and returns true. Returns false when the node stops.
-pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>) -> bool {
-    const KINDS: [EventKind; 3] =
+/// Waits until a question might have changed, and returns true. Returns false when the node stops.
+pub(crate) async fn wait_for_question_change(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>) -> bool {
+    const QUESTION_EVENTS: [EventKind; 3] =
         [EventKind::QuestionOpened, EventKind::QuestionAnswered, EventKind::QuestionClosed];
     loop {
         match changes.recv().await {
+            // Keep waiting if this batch of applied Raft entries concerns no question. `state_replaced` means that a Raft
+            // snapshot has replaced the whole state, in which case any question might have changed.
             Ok(batch)
-                if !batch.state_replaced && !batch.events.iter().any(|event| KINDS.contains(&event.kind)) => {
-            }
+                if !batch.state_replaced
+                    && !batch.events.iter().any(|event| QUESTION_EVENTS.contains(&event.kind)) => {}
             Ok(_) | Err(RecvError::Lagged(_)) => return true,
             Err(RecvError::Closed) => return false,
         }
@@ -35,70 +39,77 @@ pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>
 }
 
 impl Sessions {
-    /// Commits a new question and returns its id. `session_run` names the calling host, the session, and the
-    /// session's current start (its epoch).
+    /// Commits a new question to the Raft log and returns its id. `session_run` names the calling host, the session and the
+    /// session's current epoch.
     pub(super) async fn open_question(
         &self,
         session_run: SessionRun,
         question: HostQuestion,
     ) -> Result<String, ApiError> {
+        // `key` is the host's id for the question, unique within the epoch. `subject` is the command, path or URL that the
+        // question is about. `hidden` means that the coding agent's own screen does not show the question.
         let HostQuestion { key, kind, tool, text, mut subject, choices, hidden } = question;
-        let (SessionRun { host, session, epoch }, id) =
-            (session_run, question_id(session_run.session, session_run.epoch, &key));
-        let asked = QuestionContent { kind, tool, text, truncated: false, choices, hidden }.bounded();
+        let SessionRun { host, session, epoch } = session_run;
+        let id = question_id(session, epoch, &key);
+        let content = QuestionContent { kind, tool, text, truncated: false, choices, hidden }.sanitized();
         subject.truncate(subject.ceil_char_boundary(QUESTION_BYTES_MAX.min(subject.len())));
-        let open = OpenQuestion { host, session, epoch, id: id.clone(), asked, subject };
-        self.propose(Actor::Host(host), Command::OpenQuestion(Box::new(open))).await?;
+        let command = OpenQuestion { host, session, epoch, id: id.clone(), asked: content, subject };
+        self.propose(Actor::Host(host), Command::OpenQuestion(Box::new(command))).await?;
         Ok(id)
     }
 
-    /// Commits the host's report of how a question ended.
+    /// Settles a question: commits the host's report of how the question ended.
     pub(super) async fn settle_question(
         &self,
         session_run: SessionRun,
-        receipt: QuestionReceipt,
+        report: QuestionReceipt,
     ) -> Result<(), ApiError> {
-        let QuestionReceipt { key, outcome, choice, text } = receipt;
+        let QuestionReceipt { key, outcome, choice, text } = report;
         let id = question_id(session_run.session, session_run.epoch, &key);
-        let settle = SettleQuestion { host: session_run.host, id, outcome, choice, text };
-        self.propose(Actor::Host(session_run.host), Command::SettleQuestion(settle)).await
+        let command = SettleQuestion { host: session_run.host, id, outcome, choice, text };
+        self.propose(Actor::Host(session_run.host), Command::SettleQuestion(command)).await
     }
 
-    /// Waits until one of the questions `ids` is no longer open, and returns all such questions. Returns none
-    /// after the time limit.
+    /// Waits until at least one of the questions `ids` is no longer open, and returns an update for each such question.
+    /// Returns an empty list if [`POLL_TIMEOUT`] passes first.
     pub(super) async fn await_answers(&self, host: HostId, ids: &[String]) -> Vec<QuestionNews> {
-        let mut changes = self.raft.changes();
-        let first_updates = async {
+        let mut changes = self.raft.subscribe_to_changes();
+        let wait_for_updates = async {
             loop {
                 let updates: Vec<_> = self
                     .raft
-                    .read(|state| ids.iter().filter_map(|id| update_if_closed(state, host, id)).collect());
-                if !updates.is_empty() || !changed(&mut changes).await {
+                    .read(|state| ids.iter().filter_map(|id| update_unless_open(state, host, id)).collect());
+                if !updates.is_empty() || !wait_for_question_change(&mut changes).await {
                     return updates;
                 }
             }
         };
-        tokio::time::timeout(POLL_TIMEOUT, first_updates).await.unwrap_or_default()
+        tokio::time::timeout(POLL_TIMEOUT, wait_for_updates).await.unwrap_or_default()
     }
 }
 
-/// What to tell the host about question `id`; `None` while it is open. A question that the cluster does not
-/// know for this host is reported with an empty state.
-fn update_if_closed(state: &State, host: HostId, id: &str) -> Option<QuestionNews> {
-    let unknown = QuestionNews { id: id.into(), ..QuestionNews::default() };
-    let Some(row) = state.question(id).filter(|row| row.host == host) else { return Some(unknown) };
-    let answer = row.answer.as_ref();
+/// Returns the update to send to the host about question `id`, or `None` while the question is open. If the question does not
+/// exist or belongs to another host, the update has only the id, and its `state` field is empty.
+fn update_unless_open(state: &State, host: HostId, id: &str) -> Option<QuestionNews> {
+    let id_only = QuestionNews { id: id.into(), ..QuestionNews::default() };
+    let Some(question) = state.question(id).filter(|question| question.host == host) else {
+        return Some(id_only);
+    };
+    let answer = question.answer.as_ref();
     let is_chosen =
-        |label: &String| answer.is_some_and(|given| !given.choice.is_empty() && given.choice == *label);
-    (!row.is_open()).then(|| QuestionNews {
-        state: row.state().into(),
-        choice: (0..).zip(&row.asked.choices).find(|(_, label)| is_chosen(label)).map(|(at, _)| at),
-        // Withhold the text of an answer that a policy (an automatic rule) gave. The text could become the
-        // language model's next message, and the model would then retry for ever.
+        |label: &String| answer.is_some_and(|answer| !answer.choice.is_empty() && answer.choice == *label);
+    (!question.is_open()).then(|| QuestionNews {
+        state: question.state().into(),
+        choice: (0..)
+            .zip(&question.asked.choices)
+            .find(|(_, label)| is_chosen(label))
+            .map(|(index, _)| index),
+        // `through` says how the answer was given. If a policy (an automatic rule) gave it, withhold the text. The coding agent
+        // could receive that text as a new message and try again, get the same answer, and so loop forever.
         text: answer
-            .filter(|given| given.through != POLICY)
-            .map(|given| given.text.clone())
+            .filter(|answer| answer.through != POLICY)
+            .map(|answer| answer.text.clone())
             .unwrap_or_default(),
-        ..unknown
+        ..id_only
     })
 }

@@ -1,7 +1,17 @@
-//! Runs the background work of the *store*, the nodes' replicated storage for session data, in which each
-//! session or upload has its own *scope*. On the leader it also queues sessions for archiving, deletes the
-//! data of deleted and expired sessions (rule S3 in docs/protocol.md), and drops the rows of long inactive
-//! sessions from the replicated state.
+//! Runs the background work for *sessions*, the conversations of coding agents such as Claude Code.
+//!
+//! A session has a row in the Raft-replicated state, and its data is in the *store*, a separate replicated storage on the nodes.
+//! The store groups data into named *scopes*: one for each session, and one for each *upload*, a set of files that a user has
+//! sent for a new session to start from. A new session can start as a copy of an upload or of another session. That scope is its
+//! *origin*, and must be kept until the session has copied it.
+//!
+//! Every node runs the store's own background tasks. The leader also does the following:
+//!
+//! - It queues recently active sessions for archiving in object storage.
+//! - It deletes the data of deleted and expired sessions (rule S3 in docs/protocol.md). A session expires only if the setting
+//!   `sessions.keep` limits how long inactive sessions are kept.
+//! - It drops the rows of sessions that have been inactive for thirty days. This is separate from expiry: their data stays in the
+//!   store.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,14 +22,14 @@ use stratavore_model::{Actor, Command, DAY_MS, Millis, SessionRecord, State, ded
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::{Sessions, has_store};
+use super::{Sessions, was_store_used};
 use crate::api::error::ApiError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between sweeps of stored data that has no row.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(6 * 3600);
-/// The most sessions that one Raft entry drops.
-const DROPS_MAX: usize = 1000;
+/// The interval between two calls of [`Sessions::delete_scopes_without_rows`].
+const STORE_SCAN_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// The most session ids that one search of the rows returns. This limits the size of the Raft entry that drops those rows.
+const SESSIONS_PER_ROUND_MAX: usize = 1000;
 
 impl Sessions {
     /// Runs until cancelled.
@@ -27,87 +37,106 @@ impl Sessions {
         tokio::select! {
             () = stop.cancelled() => {}
             _ = Box::pin(self.store.run()) => {}
-            () = Box::pin(self.upkeep()) => {}
+            () = Box::pin(self.run_leader_upkeep()) => {}
         }
     }
 
-    async fn upkeep(&self) {
-        let (mut archived, mut swept) = (Millis(0), None::<Instant>);
+    async fn run_leader_upkeep(&self) {
+        let (mut archiving_queued_until, mut last_store_scan) = (Millis(0), None::<Instant>);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let has_any = |state: &State| has_store(state) || state.sessions().next().is_some();
-            if !self.raft.leadership().borrow().is_leader || !self.raft.read(has_any) {
+            let uses_sessions = |state: &State| was_store_used(state) || state.sessions().next().is_some();
+            if !self.raft.leadership().borrow().is_leader || !self.raft.read(uses_sessions) {
                 continue;
             }
             let now = self.raft.read(State::now);
-            for id in self.raft.read(|state| active_since(state.sessions(), archived)) {
+            for id in self.raft.read(|state| active_since(state.sessions(), archiving_queued_until)) {
                 self.store.archive_soon(&id.to_string());
             }
-            archived = now;
-            let mut done = self.delete().await;
-            if done.is_ok() && swept.is_none_or(|at| at.elapsed() > SWEEP_INTERVAL) {
-                done = self.sweep().await;
-                swept = done.is_ok().then(Instant::now);
+            archiving_queued_until = now;
+            let mut result = self.clean_up_sessions().await;
+            if result.is_ok() && last_store_scan.is_none_or(|at| at.elapsed() > STORE_SCAN_INTERVAL) {
+                result = self.delete_scopes_without_rows().await;
+                last_store_scan = result.is_ok().then(Instant::now);
             }
-            if let Err(error) = done {
+            if let Err(error) = result {
                 tracing::debug!(%error, "the cleanup of sessions failed; retrying");
             }
         }
     }
 
-    /// Returns at most [`DROPS_MAX`] matching ids. The next round of the cleanup finds the rest.
-    fn ids(&self, wanted: impl Fn(&SessionRecord, &State) -> bool) -> Vec<Uuid> {
+    /// Returns the ids of at most [`SESSIONS_PER_ROUND_MAX`] matching sessions. Later rounds of the cleanup find the rest.
+    fn matching_ids(&self, is_match: impl Fn(&SessionRecord, &State) -> bool) -> Vec<Uuid> {
         self.raft.read(|state| {
-            state.sessions().filter(|row| wanted(row, state)).map(|row| row.id).take(DROPS_MAX).collect()
+            state
+                .sessions()
+                .filter(|row| is_match(row, state))
+                .map(|row| row.id)
+                .take(SESSIONS_PER_ROUND_MAX)
+                .collect()
         })
     }
 
-    /// Whether the session has been inactive for longer than `sessions.keep`. This uses the state's `age`
-    /// clock, which a wrong wall clock cannot advance (rule P4).
+    /// Whether the session is no longer running and has been inactive for longer than the setting `sessions.keep`.
     fn is_expired(&self, session: &SessionRecord, state: &State) -> bool {
-        let is_old = |keep_ms| session.active_at < state.clock().age.minus(keep_ms);
-        self.config.keep_ms().is_some_and(is_old) && !session.deleted && session.owner(state).is_none()
+        let is_old = |keep_ms| session.active_at < retention_time(state).minus(keep_ms);
+        self.config.keep_ms().is_some_and(is_old)
+            && !session.deleted
+            && session.owning_runner(state).is_none()
     }
 
-    async fn delete(&self) -> Result<(), ApiError> {
-        let (origins, awaited) = self.raft.read(origins);
-        for session in
-            self.ids(|row, state| self.is_expired(row, state) && !awaited.contains(&row.id.to_string()))
-        {
+    /// Marks expired sessions as deleted, and deletes the data of deleted sessions and of uploads that are no longer needed. Then
+    /// drops the rows of deleted sessions and of sessions that have been inactive for thirty days.
+    async fn clean_up_sessions(&self) -> Result<(), ApiError> {
+        let (all_origins, uncopied_origins) = self.raft.read(origin_scopes);
+        for session in self.matching_ids(|row, state| {
+            self.is_expired(row, state) && !uncopied_origins.contains(&row.id.to_string())
+        }) {
             self.propose(Actor::System, Command::DeleteSession(DeleteSession { session })).await?;
         }
-        let (deleted, inactive) =
-            (self.ids(|session, _| session.deleted), self.ids(DropSessions::is_long_unused));
-        let copied = origins
-            .difference(&awaited)
-            .filter(|scope| scope.starts_with(names::SEED) && !self.store.is_deleted(scope));
-        let scopes: Vec<String> = copied.cloned().chain(deleted.iter().map(Uuid::to_string)).collect();
+        let (deleted, inactive) = (
+            self.matching_ids(|session, _| session.deleted),
+            self.matching_ids(DropSessions::is_long_unused),
+        );
+        let copied_uploads = all_origins
+            .difference(&uncopied_origins)
+            .filter(|scope| scope.starts_with(names::UPLOAD_PREFIX) && !self.store.is_deleted(scope));
+        let scopes: Vec<String> =
+            copied_uploads.cloned().chain(deleted.iter().map(Uuid::to_string)).collect();
         for scope in scopes {
-            self.initialized_store().await?.delete(&scope).await?;
+            self.initialized_store().await?.delete_scope(&scope).await?;
         }
         if deleted.is_empty() && inactive.is_empty() {
             return Ok(());
         }
+        // `rested` is the command's name for the inactive sessions.
         self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, rested: inactive })).await
     }
 
-    /// Deletes uploads that no launch has used within a day, and expired sessions that exist only in the
-    /// store.
-    async fn sweep(&self) -> Result<(), ApiError> {
+    /// Scans the store for data that has no row. Deletes uploads that are more than a day old and that no session still needs.
+    /// Also deletes expired sessions whose rows were dropped.
+    async fn delete_scopes_without_rows(&self) -> Result<(), ApiError> {
         let scopes = self.initialized_store().await?.scopes().await?;
-        let ((_, awaited), age) = self.raft.read(|state| (origins(state), state.clock().age));
+        let ((_, uncopied_origins), now) =
+            self.raft.read(|state| (origin_scopes(state), retention_time(state)));
         for scope in scopes {
-            let sent = scope.strip_prefix(names::SEED).and_then(|id| dedup::v7_time(&id.parse().ok()?));
-            if sent.is_some_and(|sent| sent < age.minus(DAY_MS)) && !awaited.contains(&scope) {
-                self.store.delete(&scope).await?;
+            let uploaded_at = scope
+                .strip_prefix(names::UPLOAD_PREFIX)
+                .and_then(|id| dedup::uuid_creation_time(&id.parse().ok()?));
+            if uploaded_at.is_some_and(|time| time < now.minus(DAY_MS)) && !uncopied_origins.contains(&scope)
+            {
+                self.store.delete_scope(&scope).await?;
             }
         }
         if self.config.keep_ms().is_none() {
             return Ok(());
         }
-        for id in self.found_ids().await? {
-            let found = self.found(id).await?;
-            if let Some(session) = found.filter(|row| self.raft.read(|state| self.is_expired(row, state))) {
+        for id in self.ids_of_sessions_without_rows().await? {
+            let rebuilt_row = self.load_found_session(id).await?;
+            if let Some(session) =
+                rebuilt_row.filter(|row| self.raft.read(|state| self.is_expired(row, state)))
+            {
+                // `DeleteSession` needs a row, so `AdoptSession` first puts the row back into the state.
                 self.propose(Actor::System, Command::AdoptSession(Box::new(AdoptSession { session })))
                     .await?;
                 self.propose(Actor::System, Command::DeleteSession(DeleteSession { session: id })).await?;
@@ -117,17 +146,23 @@ impl Sessions {
     }
 }
 
-/// Returns the ids of all sessions that were active after `since`. There is no limit, because the next round
-/// asks only for later activity.
+/// The current time on the clock by which old data is deleted. That clock follows the cluster's time, but advances by at most one
+/// day per real hour, so that a wrong wall clock cannot expire everything at once (rule P4).
+fn retention_time(state: &State) -> Millis {
+    state.clock().age
+}
+
+/// Returns the ids of all sessions that were active after `since`. Their number is not limited: the next round uses a later
+/// `since`, so it would miss any session that was left out here.
 fn active_since<'a>(sessions: impl Iterator<Item = &'a SessionRecord>, since: Millis) -> Vec<Uuid> {
     sessions.filter(|session| session.active_at > since).map(|session| session.id).collect()
 }
 
-/// Returns the scopes from which sessions were launched, and the subset that has not been copied yet.
-fn origins(state: &State) -> (BTreeSet<String>, BTreeSet<String>) {
+/// Returns two sets: the origins of all sessions, and the origins that a session has yet to copy.
+fn origin_scopes(state: &State) -> (BTreeSet<String>, BTreeSet<String>) {
     let all = state.sessions().filter_map(|session| session.spec.session.as_ref()?.origin.as_ref());
-    let awaited = state.sessions().filter_map(SessionRecord::awaited_origin);
-    (all.map(|origin| origin.scope.clone()).collect(), awaited.map(|origin| origin.scope.clone()).collect())
+    let uncopied = state.sessions().filter_map(SessionRecord::uncopied_origin);
+    (all.map(|origin| origin.scope.clone()).collect(), uncopied.map(|origin| origin.scope.clone()).collect())
 }
 
 #[cfg(test)]
@@ -151,7 +186,7 @@ mod tests {
             losses: Vec::new(),
             deleted: false,
         };
-        let sessions: Vec<_> = (0..=2 * DROPS_MAX as u64).map(session).collect();
-        assert_eq!(active_since(sessions.iter(), Millis(0)).len(), 2 * DROPS_MAX);
+        let sessions: Vec<_> = (0..=2 * SESSIONS_PER_ROUND_MAX as u64).map(session).collect();
+        assert_eq!(active_since(sessions.iter(), Millis(0)).len(), 2 * SESSIONS_PER_ROUND_MAX);
     }
 }

@@ -1,5 +1,10 @@
-//! The parts of token accounting that run outside the state machine: the calendar of budget periods, the
-//! price list, hosts' usage reports and the bill.
+//! Accounting for the language-model tokens that coding agents use. This module has the parts that run outside the replicated
+//! state machine:
+//!
+//! - `bill` adds up the recorded usage and its cost.
+//! - `calendar` computes when the period of a spending budget begins and ends.
+//! - `prices` parses the price list of the models.
+//! - `reports` turns the hosts' usage reports into Raft commands.
 
 pub(crate) mod bill;
 pub(crate) mod calendar;

@@ -1,30 +1,30 @@
-//! Turns a host's reports of token usage into Raft commands, and builds the answer that tells the host what
-//! its sessions may still spend (rules S9, S10 in docs/protocol.md). There is no I/O here, so the simulation
-//! runs the same code.
+//! Handles a host's reports of how many language-model tokens its coding-agent sessions have used. This module turns the reports
+//! into Raft commands, and builds the answer that tells the host how much each session is still allowed to spend (rules S9, S10
+//! in docs/protocol.md). It does no I/O, so that the cluster simulator in the tests can run the same code.
 
 use stratavore_model::command::ChargeUsage;
-use stratavore_model::spending::{UsageReport, meter};
+use stratavore_model::spending::{UsageReport, find_meter};
 use stratavore_model::{Command, HostId, Millis, State};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};
 
 use super::{calendar, prices};
-use crate::convert::spending::{report_of, terms};
+use crate::convert::spending::{build_spending_terms, report_from_proto};
 
 /// The usage reports of one call from a host.
 #[derive(Debug)]
-pub struct Reports {
+pub struct HostUsageReports {
     host: HostId,
-    all: Vec<UsageReport>,
-    /// Identifies the price list that the host already has.
+    reports: Vec<UsageReport>,
+    /// Identifies the list of model prices that the host already has.
     prices_version: bytes::Bytes,
 }
 
-impl Reports {
+impl HostUsageReports {
     #[must_use]
     pub fn new(host: HostId, request: UsageReports) -> Self {
         Self {
             host,
-            all: request.reports.into_iter().map(report_of).collect(),
+            reports: request.reports.into_iter().map(report_from_proto).collect(),
             prices_version: request.prices_version,
         }
     }
@@ -32,28 +32,36 @@ impl Reports {
     /// The commands that must be committed, in this order, before the call is answered.
     #[must_use]
     pub fn commands(&self, state: &State, now: Millis) -> Vec<Command> {
-        let reports: Vec<_> =
-            self.all.iter().filter(|report| report.changes_state(state, now, self.host)).cloned().collect();
+        let reports: Vec<_> = self
+            .reports
+            .iter()
+            .filter(|report| report.changes_state(state, now, self.host))
+            .cloned()
+            .collect();
         if reports.is_empty() {
             return Vec::new();
         }
-        // After an outage, a host may report before the leader has started the budgets' new period, to which
-        // the usage belongs.
-        let renewals = calendar::renewals(state, now).into_iter().map(Command::RenewBudgets);
+        // A budget starts afresh in each period, such as a day. After an outage, a report can arrive before the Raft leader has
+        // started the current period. Renew such budgets first, so that the usage is charged to the current period.
+        let renewals = calendar::due_renewals(state, now).into_iter().map(Command::RenewBudgets);
         renewals.chain([Command::ChargeUsage(ChargeUsage { host: self.host, reports })]).collect()
     }
 
-    /// Tells the host, for each report, what the session may still spend. The price list is included if the host's is outdated.
+    /// Builds the answer to the host. For each report, it contains the *terms* that say how much the session is still allowed to
+    /// spend. It also contains the price list if the host's copy is outdated.
     #[must_use]
     pub fn answer(&self, state: &State, now: Millis) -> UsageAnswer {
         let terms_for = |report: &UsageReport| {
-            // A meter records the spending of one start of a session. A host gets terms only for its own meters.
-            let own = meter(state, report.session, report.epoch).filter(|meter| meter.host == self.host);
-            own.map(|meter| terms(state, now, meter)).unwrap_or_default()
+            // A session can run several times, and `report.epoch` identifies one such run. A *meter* records what that run has
+            // spent. If the meter is missing or belongs to another host, the terms are empty.
+            let host_meter =
+                find_meter(state, report.session, report.epoch).filter(|meter| meter.host == self.host);
+            host_meter.map(|meter| build_spending_terms(state, now, meter)).unwrap_or_default()
         };
-        let text = prices::text(state);
-        let prices =
-            (prices::version(&text) != self.prices_version).then(|| prices::parse(&text).ok()).flatten();
-        UsageAnswer { terms: self.all.iter().map(terms_for).collect(), prices }
+        let price_list_text = prices::current_text(state);
+        let prices = (prices::version(&price_list_text) != self.prices_version)
+            .then(|| prices::parse(&price_list_text).ok())
+            .flatten();
+        UsageAnswer { terms: self.reports.iter().map(terms_for).collect(), prices }
     }
 }

@@ -1,4 +1,4 @@
-//! Dispatches an HTTP request to the function of [`Api`] that has the name of its RPC. The list of RPCs is generated from the .proto
+//! Dispatches an HTTP request for an RPC to the [`Api`] method of the same name. The list of RPCs is generated from the .proto
 //! files, so a new RPC needs no change here.
 
 use std::sync::Arc;
@@ -16,40 +16,41 @@ use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream};
 use crate::identity::admission::Peer;
 
-/// A call's responses, encoded as protobuf. [`Api`] works with typed messages, and the code that speaks JSON works with dynamic ones.
-/// Both can be converted to and from these bytes.
-pub(super) type Replies = BoxStream<'static, Result<Vec<u8>, ApiError>>;
+/// A call's responses, encoded as protobuf. The bytes are the common format between [`Api`], which uses the generated message
+/// types, and the JSON conversion, which uses the dynamic messages of `prost_reflect`.
+pub(super) type EncodedResponses = BoxStream<'static, Result<Vec<u8>, ApiError>>;
 
 /// One call of an RPC, ready to be dispatched.
 pub(super) struct Call {
     pub(super) api: Arc<Api>,
     /// Who makes the call.
     pub(super) peer: Peer,
-    /// The encoded request, or the first message of a client stream.
+    /// The encoded request. If the client streams its requests, this is the first one.
     pub(super) first: Vec<u8>,
-    /// The further messages of a client stream.
+    /// The remaining requests, if the client streams them.
     pub(super) more: mpsc::Receiver<Vec<u8>>,
 }
 
-fn decoded<T: Message + Default>(bytes: &[u8]) -> Result<T, ApiError> {
+fn decode_request<T: Message + Default>(bytes: &[u8]) -> Result<T, ApiError> {
     T::decode(bytes).map_err(|error| ApiError::Internal(error.to_string()))
 }
 
-fn encoded<T: Message + 'static>(responses: ResponseStream<T>) -> Replies {
+fn encode_responses<T: Message + 'static>(responses: ResponseStream<T>) -> EncodedResponses {
     responses.map_ok(|response| response.encode_to_vec()).boxed()
 }
 
-/// Builds the client stream. An empty `first` is skipped, since a caller may send the first message through the stream instead of with
-/// the HTTP request.
+/// Builds the stream of the client's requests. An empty `first` is skipped: it means that the client sends all its requests
+/// through `more`.
 fn request_stream<T: Message + Default + 'static>(
     first: Vec<u8>,
     more: mpsc::Receiver<Vec<u8>>,
 ) -> BoxStream<'static, T> {
     let requests = stream::iter((!first.is_empty()).then_some(first)).chain(ReceiverStream::new(more));
-    requests.filter_map(|bytes| std::future::ready(decoded(&bytes).ok())).boxed()
+    requests.filter_map(|bytes| std::future::ready(decode_request(&bytes).ok())).boxed()
 }
 
 // Defines `SERVICES` and `dispatch`. `api_services!` below invokes this macro with the list of all services and their RPCs.
+// A `streaming` RPC streams its responses, and a `duplex` RPC streams both its requests and its responses.
 macro_rules! services {
     ($($module:ident::$service:ident in $server:ident
         unary { $($method:ident($request:ident) -> $response:ident,)* }
@@ -59,23 +60,27 @@ macro_rules! services {
         /// The services of the API, by their full names.
         pub(super) const SERVICES: &[&str] = &[$(v1::$module::SERVICE_NAME,)*];
 
-        fn dispatch(name: &str, call: Call) -> BoxFuture<'static, Result<Replies, ApiError>> {
+        fn dispatch(name: &str, call: Call) -> BoxFuture<'static, Result<EncodedResponses, ApiError>> {
             let Call { api, peer, first, more } = call;
             match name {
                 $($(stringify!($method) => Box::pin(async move {
                     let caller = api.authorize(&peer, stringify!($method)).await?;
-                    let response = Box::pin(api.$method(caller, decoded::<v1::$request>(&first)?)).await?;
+                    let response = Box::pin(api.$method(caller, decode_request::<v1::$request>(&first)?)).await?;
                     Ok(stream::iter([Ok(response.encode_to_vec())]).boxed())
                 }),)*
                 $(stringify!($streaming_method) => Box::pin(async move {
                     let caller = api.authorize(&peer, stringify!($streaming_method)).await?;
-                    Box::pin(api.$streaming_method(caller, decoded::<v1::$streaming_request>(&first)?)).await.map(encoded)
+                    Box::pin(api.$streaming_method(caller, decode_request::<v1::$streaming_request>(&first)?))
+                        .await
+                        .map(encode_responses)
                 }),)*
                 $(stringify!($duplex_method) => Box::pin(async move {
                     let caller = api.authorize(&peer, stringify!($duplex_method)).await?;
-                    Box::pin(api.$duplex_method(caller, request_stream::<v1::$duplex_request>(first, more))).await.map(encoded)
+                    Box::pin(api.$duplex_method(caller, request_stream::<v1::$duplex_request>(first, more)))
+                        .await
+                        .map(encode_responses)
                 }),)*)*
-                _ => Box::pin(std::future::ready(Err(ApiError::NoMethod(format!("{name} is not a method of this node"))))),
+                _ => Box::pin(std::future::ready(Err(ApiError::UnknownMethod(format!("{name} is not a method of this node"))))),
             }
         }
     };
@@ -84,7 +89,7 @@ macro_rules! services {
 stratavore_proto::api_services!(services);
 
 /// Converts a name such as `ListRunners` to `list_runners`.
-pub(super) fn snake_case(name: &str) -> String {
+pub(super) fn to_snake_case(name: &str) -> String {
     let mut snake = String::new();
     for letter in name.chars() {
         if letter.is_ascii_uppercase() && !snake.is_empty() {
@@ -96,19 +101,22 @@ pub(super) fn snake_case(name: &str) -> String {
 }
 
 impl Call {
-    pub(super) fn start(self, rpc: &MethodDescriptor) -> BoxFuture<'static, Result<Replies, ApiError>> {
-        dispatch(&snake_case(rpc.name()), self)
+    pub(super) fn start(
+        self,
+        rpc: &MethodDescriptor,
+    ) -> BoxFuture<'static, Result<EncodedResponses, ApiError>> {
+        dispatch(&to_snake_case(rpc.name()), self)
     }
 }
 
 /// Calls an RPC that has one request and one response. Both are encoded as protobuf.
-pub(super) async fn unary(
+pub(super) async fn call_unary(
     api: Arc<Api>,
     peer: Peer,
     rpc: &MethodDescriptor,
     request: Vec<u8>,
 ) -> Result<Vec<u8>, ApiError> {
-    // There are no further messages, so `more` is a channel whose sender is never used.
-    let mut replies = Call { api, peer, first: request, more: mpsc::channel(1).1 }.start(rpc).await?;
-    replies.next().await.ok_or_else(|| ApiError::Internal("a call had no answer".to_owned()))?
+    // There are no further requests, so `more` is a channel whose sender is dropped.
+    let mut responses = Call { api, peer, first: request, more: mpsc::channel(1).1 }.start(rpc).await?;
+    responses.next().await.ok_or_else(|| ApiError::Internal("the call returned no response".to_owned()))?
 }

@@ -1,6 +1,7 @@
-//! Serves one HTTP connection. Until its client has authenticated, the connection holds one of a limited number of pre-authentication
-//! slots, and the node may close it to make space for a newer one. After that it is registered under the caller's identity, and the node
-//! closes it when that identity is removed or loses a role.
+//! Serves one HTTP connection. Until its client has authenticated, the connection holds one of a limited number of
+//! pre-authentication slots, and the node can close it to make space for a newer connection. Once the client has authenticated,
+//! the connection is registered under the client's identity, and the node closes it when that identity is removed or loses a
+//! role.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::identity::admission::{ConnectionGuard, Connections, Peer};
 use crate::listen::preauth::PreauthSlot;
 use crate::server::tasks::TaskKind;
 
-/// The longest wait for the next request. It is longer than reverse proxies keep idle connections, so that the proxy closes first.
+/// The longest wait for the next request. It is longer than the idle timeout of reverse proxies, so that the proxy closes an idle
+/// connection first.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(130);
 /// Grace period for responses in flight when the node stops or the caller's token or cookie expires.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
@@ -37,26 +39,27 @@ enum AuthState {
     Unauthenticated {
         slot: PreauthSlot,
         /// When the connection is closed for being idle.
-        until: Instant,
+        close_at: Instant,
     },
     Authenticated {
         peer: Peer,
-        /// The entry under the caller's identity, through which the node closes the connection.
+        /// The connection's entry in the node's list of open connections. The node uses it to close the connection.
         registration: ConnectionGuard,
         /// When the connection is closed because the caller's token or cookie has expired; `None` for a certificate.
-        until: Option<Instant>,
+        close_at: Option<Instant>,
     },
-    /// The gRPC server owns the connection, and closes it when necessary.
+    /// The gRPC server has accepted the connection, and passes on the requests that are not gRPC. That server also closes the
+    /// connection when necessary.
     OwnedByGrpc,
 }
 
 pub(super) struct Connection {
     /// The identity in the client's certificate, if it has presented one.
-    certified: Option<Peer>,
+    certificate_identity: Option<Peer>,
     auth_state: watch::Sender<AuthState>,
 }
 
-pub(super) fn node_is_full() -> Problem {
+pub(super) fn too_many_connections() -> Problem {
     Problem::new(
         Kind::Unavailable,
         "too_many",
@@ -66,57 +69,63 @@ pub(super) fn node_is_full() -> Problem {
 }
 
 impl Connection {
-    pub(super) fn owned_by_grpc(certified: Option<Peer>) -> Self {
-        Self { certified, auth_state: watch::Sender::new(AuthState::OwnedByGrpc) }
+    pub(super) fn owned_by_grpc(certificate_identity: Option<Peer>) -> Self {
+        Self { certificate_identity, auth_state: watch::Sender::new(AuthState::OwnedByGrpc) }
     }
 
     /// Returns the client's identity, if it has presented a certificate.
-    pub(super) const fn certified(&self) -> Option<&Peer> {
-        self.certified.as_ref()
+    pub(super) const fn certificate_identity(&self) -> Option<&Peer> {
+        self.certificate_identity.as_ref()
     }
 
     /// Restarts the idle timer of an unauthenticated connection.
     pub(super) fn record_activity(&self) {
         self.auth_state.send_if_modified(|auth_state| {
-            let AuthState::Unauthenticated { slot, until } = auth_state else { return false };
+            let AuthState::Unauthenticated { slot, close_at } = auth_state else { return false };
             slot.record_activity();
-            *until = Instant::now() + IDLE_TIMEOUT;
+            *close_at = Instant::now() + IDLE_TIMEOUT;
             true
         });
     }
 
-    /// Registers the connection under a caller that has authenticated. A reverse proxy sends the requests of several people over one
-    /// connection, which then belongs to the latest of them. Each call is also registered on its own.
+    /// Registers the connection under the identity of a caller that has authenticated.
+    ///
+    /// A reverse proxy sends the requests of several people over one connection. Such a connection is registered under the person
+    /// who sent the latest request. The other people's API calls can still be cancelled, because the request handler also
+    /// registers each call under its own caller.
     pub(super) fn register_caller(&self, caller: &Caller, connections: &Connections) -> Result<(), Problem> {
         match &*self.auth_state.borrow() {
-            _ if self.certified.is_some() => return Ok(()),
+            _ if self.certificate_identity.is_some() => return Ok(()),
             AuthState::Authenticated { peer, .. } if *peer == caller.peer => return Ok(()),
             AuthState::Unauthenticated { slot, .. } => slot.mark_authenticated(),
             AuthState::Authenticated { .. } | AuthState::OwnedByGrpc => {}
         }
-        let registration = connections.register(Some(&caller.peer)).ok_or_else(node_is_full)?;
-        let until = caller.until.map(|until| until + CLOSE_GRACE);
+        let registration = connections.register(Some(&caller.peer)).ok_or_else(too_many_connections)?;
+        let close_at = caller.valid_until.map(|expiry| expiry + CLOSE_GRACE);
         let peer = caller.peer.clone();
-        self.auth_state.send_replace(AuthState::Authenticated { peer, registration, until });
+        self.auth_state.send_replace(AuthState::Authenticated { peer, registration, close_at });
         Ok(())
     }
 
-    /// Returns when the connection must be closed, because the node has cancelled it or its time is up.
+    /// Waits until the connection must be closed, because the node has cancelled it or `close_at` has passed.
     async fn wait_for_cancellation(&self) {
         let mut auth_state = self.auth_state.subscribe();
         loop {
-            let (cancellation, until) = match &*auth_state.borrow_and_update() {
-                AuthState::Unauthenticated { slot, until } => (slot.evicted().clone(), Some(*until)),
-                AuthState::Authenticated { registration, until, .. } => {
-                    (registration.token().clone(), *until)
+            let (cancellation, close_at) = match &*auth_state.borrow_and_update() {
+                AuthState::Unauthenticated { slot, close_at } => {
+                    (slot.eviction_token().clone(), Some(*close_at))
                 }
+                AuthState::Authenticated { registration, close_at, .. } => {
+                    (registration.cancellation_token().clone(), *close_at)
+                }
+                // This state does not occur here, because `serve` never creates it.
                 AuthState::OwnedByGrpc => return,
             };
             tokio::select! {
                 biased;
                 _ = auth_state.changed() => {}
                 () = cancellation.cancelled() => return,
-                () = sleep_until_optional(until) => return,
+                () = sleep_until_optional(close_at) => return,
             }
         }
     }
@@ -130,7 +139,7 @@ pub(super) async fn sleep_until_optional(time: Option<Instant>) {
     }
 }
 
-fn builder() -> Builder<TokioExecutor> {
+fn http_server_builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -155,27 +164,30 @@ impl Web {
     pub(crate) fn serve(
         &self,
         io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        certified: Option<Peer>,
+        certificate_identity: Option<Peer>,
         slot: PreauthSlot,
     ) {
-        let auth_state = match &certified {
-            None => AuthState::Unauthenticated { slot, until: Instant::now() + IDLE_TIMEOUT },
+        let auth_state = match &certificate_identity {
+            None => AuthState::Unauthenticated { slot, close_at: Instant::now() + IDLE_TIMEOUT },
             Some(peer) => {
                 slot.mark_authenticated();
                 let Some(registration) = self.connections.register(Some(peer)) else { return };
-                AuthState::Authenticated { peer: peer.clone(), registration, until: None }
+                AuthState::Authenticated { peer: peer.clone(), registration, close_at: None }
             }
         };
-        let connection = Arc::new(Connection { certified, auth_state: watch::Sender::new(auth_state) });
-        let (web, shared_connection, stop) = (self.clone(), connection.clone(), self.tasks.token().clone());
+        let connection =
+            Arc::new(Connection { certificate_identity, auth_state: watch::Sender::new(auth_state) });
+        let (web, shared_connection, stop) =
+            (self.clone(), connection.clone(), self.tasks.cancellation_token().clone());
         let service = service_fn(move |request: http::Request<Incoming>| {
             web.clone()
                 .handle(request.map(Body::new), shared_connection.clone())
                 .map(Ok::<_, Infallible>)
                 .boxed()
         });
-        let mut serving =
-            Box::pin(builder().serve_connection_with_upgrades(TokioIo::new(io), service).into_owned());
+        let mut serving = Box::pin(
+            http_server_builder().serve_connection_with_upgrades(TokioIo::new(io), service).into_owned(),
+        );
         self.tasks.spawn_infallible(TaskKind::Web, async move {
             tokio::select! {
                 _ = serving.as_mut() => return,

@@ -1,4 +1,4 @@
-//! The web page's files, embedded in the program. They contain no cluster data, so anyone may fetch them.
+//! The static files of the web UI, embedded in the executable. They contain no cluster data, so anyone may fetch them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,14 +15,14 @@ use sha2::{Digest, Sha256};
 
 use super::reply::{self, Problem};
 
-/// The output of the build of the web page.
+/// The web UI's build output.
 #[derive(RustEmbed)]
 #[folder = "ui/dist"]
 #[allow_missing = true]
 struct Dist;
 
 struct File {
-    plain: Bytes,
+    uncompressed: Bytes,
     /// `None` if compression does not make the file smaller.
     gzip: Option<Bytes>,
     etag: String,
@@ -30,18 +30,20 @@ struct File {
 
 /// The files by name. They are compressed once, at the first request.
 static FILES: LazyLock<BTreeMap<Cow<'static, str>, File>> = LazyLock::new(|| {
-    let file = |name: Cow<'static, str>| {
+    let load_file = |name: Cow<'static, str>| {
         let embedded = Dist::get(&name)?;
-        // The ETag is weak, since the plain and the compressed response share it.
+        // The ETag is weak, since the uncompressed and the compressed response share it.
         let etag = format!("W/\"{}\"", HEXLOWER.encode(&embedded.metadata.sha256_hash()[..8]));
-        let plain = Bytes::from_owner(embedded.data);
-        let gzip = reply::gzip(&plain, Compression::default()).filter(|gzip| gzip.len() < plain.len());
-        Some((name, File { plain, gzip, etag }))
+        let uncompressed = Bytes::from_owner(embedded.data);
+        let gzip =
+            reply::gzip(&uncompressed, Compression::default()).filter(|gzip| gzip.len() < uncompressed.len());
+        Some((name, File { uncompressed, gzip, etag }))
     };
-    Dist::iter().filter_map(file).collect()
+    Dist::iter().filter_map(load_file).collect()
 });
 
-/// Returns a hash of all files. A page that stayed open during an upgrade sees the hash change, and so notices that it is outdated.
+/// Returns a hash of all files, which serves as the web UI's version. If a browser tab stays open during an upgrade, the UI in
+/// it receives a different version from the node, and so detects that it is outdated.
 pub(super) fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         let mut hasher = Sha256::new();
@@ -83,11 +85,14 @@ pub(super) fn serve(parts: &Parts) -> Result<Response, Problem> {
         (header::CACHE_CONTROL, "no-cache"),
         (header::VARY, "accept-encoding"),
     ];
-    if super::header_text(parts, header::IF_NONE_MATCH).split(',').any(|known| known.trim() == file.etag) {
+    if super::header_text(parts, header::IF_NONE_MATCH)
+        .split(',')
+        .any(|cached_etag| cached_etag.trim() == file.etag)
+    {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     Ok(match file.gzip.clone().filter(|_| reply::accepts_gzip(parts)) {
         Some(gzip) => (headers, [(header::CONTENT_ENCODING, "gzip")], gzip).into_response(),
-        None => (headers, file.plain.clone()).into_response(),
+        None => (headers, file.uncompressed.clone()).into_response(),
     })
 }

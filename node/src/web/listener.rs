@@ -14,19 +14,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::Web;
-use super::access::Site;
+use super::access::BrowserPort;
 use crate::config;
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
 use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
-use crate::listen::{self, Port};
+use crate::listen::{self, PortLabels};
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// How error messages name this port and its setting.
-const PORT: Port = Port { name: "web", flag: "STRATAVORE_WEB__LISTEN", key: "web.listen" };
+/// How error messages name this port and its setting. No command-line flag sets it, so `flag` holds the environment variable.
+const PORT: PortLabels = PortLabels { name: "web", flag: "STRATAVORE_WEB__LISTEN", key: "web.listen" };
 
-/// How often the certificate files are read again. A tool such as certbot replaces them every few weeks without notifying the node.
+/// How often the certificate files are read again. A tool such as certbot replaces them every few weeks without notifying the
+/// node.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct Listener {
@@ -38,13 +39,13 @@ pub(crate) struct Listener {
 }
 
 struct Tls {
-    /// The paths of the certificate and of its key.
-    files: (PathBuf, PathBuf),
+    cert_file: PathBuf,
+    key_file: PathBuf,
     config: Arc<ServerConfig>,
-    read_at: Instant,
+    last_load_attempt: Instant,
 }
 
-fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
+fn load_tls_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let chain =
         chain.map_err(|error| format!("cannot read web.cert_file {}: {error}", certificate.display()))?;
@@ -61,10 +62,10 @@ fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
 
 impl Tls {
     /// Returns an acceptor with the current certificate. It reloads the files first if that is due.
-    fn current(&mut self) -> TlsAcceptor {
-        if self.read_at.elapsed() >= RELOAD_INTERVAL {
-            self.read_at = Instant::now();
-            match load(&self.files.0, &self.files.1) {
+    fn acceptor(&mut self) -> TlsAcceptor {
+        if self.last_load_attempt.elapsed() >= RELOAD_INTERVAL {
+            self.last_load_attempt = Instant::now();
+            match load_tls_config(&self.cert_file, &self.key_file) {
                 Ok(config) => self.config = config,
                 Err(error) => tracing::warn!("{error}; the previous certificate stays in use"),
             }
@@ -79,11 +80,15 @@ impl Listener {
     /// # Errors
     /// The port is taken, or the certificate cannot be used.
     pub(crate) fn bind(config: &config::Web) -> Result<Option<Self>, Failure> {
-        let (Some(address), Some(origin)) = (config.address(), config.origin()) else { return Ok(None) };
-        let tls = config.cert_file.clone().zip(config.key_file.clone()).map(|files| {
-            let next = "name PEM files that the node's account can read: the certificate with its chain, and its key";
-            let config = load(&files.0, &files.1).map_err(|error| Failure::saying(Code::Usage, error, next))?;
-            Ok::<_, Failure>(Tls { files, config, read_at: Instant::now() })
+        let (Some(address), Some(origin)) = (config.listen_address(), config.origin()) else {
+            return Ok(None);
+        };
+        let tls = config.cert_file.clone().zip(config.key_file.clone()).map(|(cert_file, key_file)| {
+            let advice =
+                "use PEM files that the node's Unix account can read: a certificate chain and a private key";
+            let config = load_tls_config(&cert_file, &key_file)
+                .map_err(|error| Failure::from_message(Code::Usage, error, advice))?;
+            Ok::<_, Failure>(Tls { cert_file, key_file, config, last_load_attempt: Instant::now() })
         });
         let tls = tls.transpose()?;
         if tls.is_none() && !address.ip().is_loopback() {
@@ -91,21 +96,30 @@ impl Listener {
                 "web.listen {address} speaks plain HTTP: let only a reverse proxy or a VPN reach it"
             );
         }
-        Ok(Some(Self { socket: listen::tcp(PORT, address)?, address, origin, tls }))
+        Ok(Some(Self { socket: listen::bind_tcp(PORT, address)?, address, origin, tls }))
     }
 
-    /// Accepts connections until `tasks` is cancelled. `answers` serves the pages that the links in notifications lead to.
+    /// Accepts connections until `tasks` is cancelled. `web` is the HTTP server that handles them. `answer_pages` serves the
+    /// pages on which a person answers a coding agent's question, after following the link in a notification.
     pub(crate) async fn run(
         mut self,
         web: Web,
-        answers: axum::Router,
+        answer_pages: axum::Router,
         tasks: Tasks,
     ) -> Result<(), Infallible> {
-        let web =
-            Web { site: Some(Arc::new(Site { origin: self.origin, listen: self.address, answers })), ..web };
-        // The limiter bounds the connections that have not authenticated yet. Each holds a slot, and may be evicted from it.
+        let web = Web {
+            browser_port: Some(Arc::new(BrowserPort {
+                origin: self.origin,
+                listen: self.address,
+                answer_pages,
+            })),
+            ..web
+        };
+        // The limiter bounds the number of connections that have not authenticated yet. Each such connection holds a slot. When
+        // the slots run out, the limiter evicts a connection to make room for a new one.
         let preauth = PreauthLimiter::new(HANDSHAKES_MAX);
-        while let Some(accepted) = tasks.token().run_until_cancelled(self.socket.accept()).await {
+        while let Some(accepted) = tasks.cancellation_token().run_until_cancelled(self.socket.accept()).await
+        {
             let Ok((tcp, address)) = accepted
                 .inspect_err(|error| tracing::warn!(port = "web", %error, "cannot accept a connection"))
             else {
@@ -113,25 +127,27 @@ impl Listener {
                 continue;
             };
             tcp.set_nodelay(true).ok();
-            let slot = preauth.enter(address.ip());
-            // This port asks for no client certificate, so `serve` always gets `None` for the certified peer.
-            match self.tls.as_mut().map(Tls::current) {
-                Some(tls) => {
-                    tasks.spawn_infallible(TaskKind::Handshake, handshake(web.clone(), tls, tcp, slot))
-                }
+            let slot = preauth.acquire_slot(address.ip());
+            // This port asks for no client certificate, so `serve` always gets `None` as the client's identity.
+            match self.tls.as_mut().map(Tls::acceptor) {
+                Some(acceptor) => tasks.spawn_infallible(
+                    TaskKind::Handshake,
+                    handshake_and_serve(web.clone(), acceptor, tcp, slot),
+                ),
                 None => web.serve(tcp, None, slot),
             }
+            // Yield, so that a flood of connections cannot starve the node's other tasks.
             tokio::task::yield_now().await;
         }
         Ok(())
     }
 }
 
-async fn handshake(web: Web, tls: TlsAcceptor, tcp: TcpStream, slot: PreauthSlot) {
+async fn handshake_and_serve(web: Web, acceptor: TlsAcceptor, tcp: TcpStream, slot: PreauthSlot) {
     let result = tokio::select! {
-        result = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)) => result,
-        () = slot.evicted().cancelled() => return,
-        () = web.tasks.token().cancelled() => return,
+        result = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)) => result,
+        () = slot.eviction_token().cancelled() => return,
+        () = web.tasks.cancellation_token().cancelled() => return,
     };
     if let Ok(Ok(stream)) = result {
         web.serve(stream, None, slot);

@@ -1,8 +1,8 @@
-//! The node's HTTP server. It serves the API as REST, server-sent events and WebSockets, and the files of the web page.
+//! The node's HTTP server. It serves the API as REST, server-sent events and WebSockets, and the files of the web UI.
 //!
-//! Requests arrive on two ports. The API port takes them with or without a client certificate. The port for browsers is opened by the
-//! section `web` of the configuration. Routes, JSON and the OpenAPI document are derived from the .proto files, and every call ends in
-//! the same function of [`Api`] that gRPC calls.
+//! Requests arrive on two ports. The *API port* also serves gRPC, and accepts HTTP requests with or without a client certificate.
+//! The *browser port* is open only if the configuration has a `web` section. The routes, the JSON format and the OpenAPI document
+//! are derived from the .proto files. Each REST call is handled by the same method of [`Api`] as the corresponding gRPC call.
 
 mod access;
 mod call;
@@ -25,7 +25,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, header};
 use tower::ServiceExt;
 
-use self::access::{Caller, Site};
+use self::access::{BrowserPort, Caller};
 use self::connection::Connection;
 use self::reply::Problem;
 use self::streams::Streams;
@@ -37,15 +37,18 @@ use crate::server::tasks::Tasks;
 /// The prefix of all API paths.
 const PREFIX: &str = "/api/v1/";
 
-/// Twice the limit for protobuf, since base64 makes bytes a third longer and JSON may contain white space.
+/// The maximum size of a request body. It is twice the limit for a protobuf request, because base64 makes binary data a third
+/// longer and JSON can contain white space.
 const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Maximum body size read from an unauthenticated caller.
 const ANONYMOUS_BODY_BYTES_MAX: usize = 64 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-const CONTENT_SECURITY_POLICY_VALUE: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
-                      font-src 'self'; connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'self'; \
-                      frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY_VALUE: &str = concat!(
+    "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; ",
+    "font-src 'self'; connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'self'; ",
+    "frame-ancestors 'none'"
+);
 
 /// The HTTP server of one port.
 #[derive(Clone)]
@@ -57,8 +60,8 @@ pub(crate) struct Web {
     streams: Arc<Streams>,
     /// The tasks that serve connections.
     tasks: Tasks,
-    /// The settings of the port for browsers; `None` on the API port.
-    site: Option<Arc<Site>>,
+    /// The settings of the browser port; `None` on the API port.
+    browser_port: Option<Arc<BrowserPort>>,
 }
 
 impl std::fmt::Debug for Web {
@@ -70,10 +73,11 @@ impl std::fmt::Debug for Web {
 impl Web {
     /// Creates the server for the API port.
     pub(crate) fn new(api: Arc<Api>, connections: Connections, tasks: Tasks) -> Self {
-        Self { api, connections, streams: Arc::default(), tasks, site: None }
+        Self { api, connections, streams: Arc::default(), tasks, browser_port: None }
     }
 
-    /// Handles a request that arrived on a connection of the gRPC server. `peer` is the identity from the client certificate.
+    /// Handles a request that is not gRPC, but arrived on a connection of the gRPC server. On the API port, a connection goes
+    /// to the gRPC server if it uses HTTP/2 and has a client certificate. `peer` is the identity from the certificate.
     pub(crate) async fn handle_on_grpc_connection(
         self,
         request: Request<Body>,
@@ -92,6 +96,7 @@ impl Web {
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::REFERRER_POLICY, "same-origin"),
             (header::CACHE_CONTROL, "no-store"),
+            // The version of the web UI, by which an open browser tab notices an upgrade.
             (header::HeaderName::from_static("stratavore-page"), files::version()),
         ] {
             headers.entry(name).or_insert(HeaderValue::from_static(value));
@@ -101,10 +106,11 @@ impl Web {
 
     async fn route(&self, request: Request<Body>, connection: &Connection) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
+        // The gRPC server handles the gRPC calls on its own connections. A gRPC call on any other connection is refused.
         if is_grpc(&parts.headers) {
-            let next = "call the API port with a certificate (`stratavore login`); tokens are for /api/v1/";
+            let next_step = "run `stratavore login` to get a certificate, and call the API port; tokens work only under /api/v1/";
             let mut response =
-                Problem::new(Kind::Unauthenticated, "unauthenticated", "gRPC needs a certificate", next)
+                Problem::new(Kind::Unauthenticated, "unauthenticated", "gRPC needs a certificate", next_step)
                     .into_response();
             // Without these headers a gRPC client would treat the response as the start of a stream.
             response
@@ -115,53 +121,68 @@ impl Web {
                 .insert("grpc-message", HeaderValue::from_static("gRPC needs a certificate"));
             return Ok(response);
         }
-        if let Some(site) = &self.site {
-            site.check_host(&parts)?;
-            // These are the pages on which people answer a coding agent's question from a link in a notification.
+        if let Some(browser_port) = &self.browser_port {
+            // Check the `Host` header, to prevent DNS rebinding.
+            browser_port.check_host(&parts)?;
+            // A link in a notification leads to one of these pages, where a person answers a coding agent's question.
             if parts.uri.path().starts_with("/answer/") {
                 let body = read_body(&parts, body, ANONYMOUS_BODY_BYTES_MAX).await?;
-                let Ok(response) =
-                    site.answers.clone().oneshot(Request::from_parts(parts, Body::from(body))).await;
+                let Ok(response) = browser_port
+                    .answer_pages
+                    .clone()
+                    .oneshot(Request::from_parts(parts, Body::from(body)))
+                    .await;
                 return Ok(response);
             }
         }
         let Some(path) = parts.uri.path().strip_prefix(PREFIX).map(str::to_owned) else {
             return files::serve(&parts);
         };
-        access::check_origin(&parts, self.site.as_deref())?;
+        access::check_origin(&parts, self.browser_port.as_deref())?;
         match (&parts.method, path.as_str()) {
-            (&Method::GET, "openapi.json") => return Ok(reply::json(&parts, openapi::document())),
+            (&Method::GET, "openapi.json") => return Ok(reply::json_response(&parts, openapi::document())),
             (&Method::POST, "login") => {
                 return Box::pin(self.login(&read_body(&parts, body, ANONYMOUS_BODY_BYTES_MAX).await?)).await;
             }
             _ => {}
         }
-        // These futures are boxed, since each long-polling call would otherwise hold memory for all of them while it waits.
-        let caller = Box::pin(self.identify(&parts, connection)).await?;
+        // The futures below are boxed. Otherwise this function's future would be as large as the largest of them, and every
+        // long-polling call would occupy that much memory while it waits.
+        let caller = Box::pin(self.authenticate(&parts, connection)).await?;
         let body = read_body(&parts, body, BODY_BYTES_MAX).await?;
         match (&parts.method, path.as_str(), path.strip_prefix("channels/")) {
-            (&Method::GET, "whoami", _) => Ok(reply::json(&parts, self.whoami(&caller).to_string().into())),
+            (&Method::GET, "whoami", _) => {
+                Ok(reply::json_response(&parts, self.whoami(&caller).to_string().into()))
+            }
             (&Method::POST, "logout", _) => Box::pin(self.logout(&caller)).await,
-            // The body holds messages for the stream that was opened with this channel name.
-            (&Method::POST, _, Some(channel)) => self.streams.feed(&caller, channel, &body).await,
-            _ => Box::pin(self.call(parts, &path, caller, &body)).await,
+            // A client that opens a bidirectional stream chooses a channel name for it, and then posts its messages for the
+            // stream here.
+            (&Method::POST, _, Some(channel)) => self.streams.post_to_channel(&caller, channel, &body).await,
+            _ => Box::pin(self.call_api(parts, &path, caller, &body)).await,
         }
     }
 
-    async fn call(&self, parts: Parts, path: &str, caller: Caller, body: &[u8]) -> Result<Response, Problem> {
-        let route = routes::find(&parts.method, path)?;
-        let request = json::request(&route, &parts, body)?;
+    async fn call_api(
+        &self,
+        parts: Parts,
+        path: &str,
+        caller: Caller,
+        body: &[u8],
+    ) -> Result<Response, Problem> {
+        let route = routes::match_route(&parts.method, path)?;
+        let request = json::build_request(&route, &parts, body)?;
         if route.rpc.is_server_streaming() {
-            return self.stream(parts, caller, route.rpc, request).await;
+            return self.start_streaming_call(parts, caller, route.rpc, request).await;
         }
-        // Register the call itself, so that it can be cancelled. Registering its connection is not enough: the call may wait for long,
-        // and meanwhile a proxy may use the connection for another person.
+        // The call must be cancelled if its caller is removed from the cluster or loses a role, so register it under the caller.
+        // The node also closes such a caller's connections, but that is not enough. A call can wait for a long time, and
+        // meanwhile a reverse proxy might reuse the connection for another person.
         let registration = self.register_call(&caller)?;
         let answer = tokio::select! {
-            answer = call::unary(self.api.clone(), caller.peer.clone(), &route.rpc, request) => answer?,
-            why = self.call_cancelled(&caller, &registration) => return Err(why),
+            answer = call::call_unary(self.api.clone(), caller.peer.clone(), &route.rpc, request) => answer?,
+            problem = self.call_cancelled(&caller, &registration) => return Err(problem),
         };
-        Ok(reply::json(&parts, json::to_text(route.rpc.output(), &answer)?.into()))
+        Ok(reply::json_response(&parts, json::protobuf_to_json(route.rpc.output(), &answer)?.into()))
     }
 }
 
@@ -175,12 +196,12 @@ fn header_text(parts: &Parts, name: impl header::AsHeaderName) -> &str {
 }
 
 /// Returns the decoded names and values of the query string.
-fn query(parts: &Parts) -> url::form_urlencoded::Parse<'_> {
+fn query_parameters(parts: &Parts) -> url::form_urlencoded::Parse<'_> {
     url::form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes())
 }
 
-fn parameter(parts: &Parts, name: &str) -> Option<String> {
-    query(parts).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+fn query_parameter(parts: &Parts, name: &str) -> Option<String> {
+    query_parameters(parts).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
 async fn read_body(parts: &Parts, body: Body, limit: usize) -> Result<Bytes, Problem> {
@@ -191,6 +212,6 @@ async fn read_body(parts: &Parts, body: Body, limit: usize) -> Result<Bytes, Pro
         |_| Problem::bad_argument("body", "the request's body did not arrive within 30 s", "send it again");
     let read =
         tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, limit)).await.map_err(timed_out)?;
-    // Reading also fails if the connection broke, but then nobody sees this error.
+    // Besides an oversized body, a broken connection also makes reading fail. The error is then wrong, but nobody receives it.
     read.map_err(|_| Problem::too_large(limit))
 }

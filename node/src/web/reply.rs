@@ -1,4 +1,5 @@
-//! Builds the HTTP responses of the REST API: JSON, compressed where that helps, and errors.
+//! Builds the HTTP responses of the REST API, for both results and errors. Their bodies are JSON, and large results are
+//! compressed.
 
 use std::io::Write;
 
@@ -16,18 +17,19 @@ use crate::api::error::{ApiError, Kind, Refusal};
 pub(super) const JSON: &str = "application/json";
 
 /// Smaller responses are not compressed, since they fit into a few packets anyway.
-const COMPRESSED_FROM_BYTES: usize = 4 * 1024;
+const COMPRESSION_BYTES_MIN: usize = 4 * 1024;
 
-/// The length limit for the texts of an error, which may quote a large request.
+/// The length limit for each text in an error. It is needed because an error might quote a large request.
 const MESSAGE_CHARS_MAX: usize = 1024;
 
 /// An API error with its HTTP status.
 #[derive(Debug)]
 pub(super) struct Problem {
     status: StatusCode,
+    /// The API error itself: its kind and its texts.
     refusal: Box<Refusal>,
-    /// For status 405: the value of the `Allow` header.
-    allow: String,
+    /// For status 405, the methods that the path accepts. They are sent in the `Allow` header.
+    allowed_methods: String,
 }
 
 /// Returns the name of the gRPC code and the HTTP status for a kind of error.
@@ -51,7 +53,11 @@ const fn code_and_status(kind: Kind) -> (&'static str, StatusCode) {
 
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
-        Self { status: code_and_status(refusal.kind).1, refusal: Box::new(refusal), allow: String::new() }
+        Self {
+            status: code_and_status(refusal.kind).1,
+            refusal: Box::new(refusal),
+            allowed_methods: String::new(),
+        }
     }
 }
 
@@ -68,18 +74,21 @@ impl From<Rejected> for Problem {
 }
 
 impl Problem {
-    /// `reason` is a machine-readable word, and `next` tells the user what to do next.
-    pub(super) fn new(kind: Kind, reason: &'static str, message: impl Into<String>, next: &str) -> Self {
-        Refusal::new(kind, reason, message.into(), next).into()
+    /// Creates an error. `reason` is a machine-readable word, and `next_step` tells the user what to do next.
+    pub(super) fn new(kind: Kind, reason: &'static str, message: impl Into<String>, next_step: &str) -> Self {
+        Refusal::new(kind, reason, message.into(), next_step).into()
     }
 
-    pub(super) fn bad_argument(field: &str, message: impl Into<String>, next: &str) -> Self {
-        Rejected::bad_argument(field, message.into(), next).into()
+    pub(super) fn bad_argument(field: &str, message: impl Into<String>, next_step: &str) -> Self {
+        Rejected::bad_argument(field, message.into(), next_step).into()
     }
 
     pub(super) fn too_large(limit: usize) -> Self {
-        let problem =
-            Self::bad_argument("body", format!("the request has more than {limit} bytes"), "send less");
+        let problem = Self::bad_argument(
+            "body",
+            format!("the request has more than {limit} bytes"),
+            "send a smaller request",
+        );
         Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..problem }
     }
 
@@ -90,35 +99,40 @@ impl Problem {
     }
 
     pub(super) fn unknown_path() -> Self {
-        Self::new(Kind::NotFound, "unknown_path", "there is no such path", "/api/v1/openapi.json lists them")
+        Self::new(
+            Kind::NotFound,
+            "unknown_path",
+            "there is no such path",
+            "see /api/v1/openapi.json for the list of paths",
+        )
     }
 
-    pub(super) fn method_not_allowed(allow: String) -> Self {
+    pub(super) fn method_not_allowed(allowed_methods: String) -> Self {
         let problem = Self::new(
             Kind::InvalidArgument,
             "unknown_method",
             "this path does not accept that method",
-            &format!("use {allow}"),
+            &format!("use {allowed_methods}"),
         );
-        Self { status: StatusCode::METHOD_NOT_ALLOWED, allow, ..problem }
+        Self { status: StatusCode::METHOD_NOT_ALLOWED, allowed_methods, ..problem }
     }
 
     /// Formats the error as `{"error": {…}}`, on one line.
-    pub(super) fn text(&self) -> String {
-        let Refusal { kind, reason, message, next, field, .. } = &*self.refusal;
-        let clipped = |text: &str| text.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
+    pub(super) fn to_json(&self) -> String {
+        let Refusal { kind, reason, message, next: next_step, field, .. } = &*self.refusal;
+        let truncate = |text: &str| text.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
         let error = json!({
-            "code": code_and_status(*kind).0, "reason": reason, "message": clipped(message), "next_step": clipped(next),
-            "field": clipped(field),
+            "code": code_and_status(*kind).0, "reason": reason, "message": truncate(message),
+            "next_step": truncate(next_step), "field": truncate(field),
         });
         json!({ "error": error }).to_string()
     }
 
     pub(super) fn into_response(self) -> Response {
-        let mut response = (self.status, [(header::CONTENT_TYPE, JSON)], self.text()).into_response();
+        let mut response = (self.status, [(header::CONTENT_TYPE, JSON)], self.to_json()).into_response();
         let (name, value) = match self.status {
             StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, "Bearer"),
-            StatusCode::METHOD_NOT_ALLOWED => (header::ALLOW, self.allow.as_str()),
+            StatusCode::METHOD_NOT_ALLOWED => (header::ALLOW, self.allowed_methods.as_str()),
             StatusCode::SERVICE_UNAVAILABLE => (header::RETRY_AFTER, "1"),
             _ => return response,
         };
@@ -141,8 +155,8 @@ pub(super) fn gzip(bytes: &[u8], level: Compression) -> Option<Bytes> {
 }
 
 /// Builds a response from JSON text. It is compressed if it is large and the request's headers allow that.
-pub(super) fn json(request: &Parts, text: Bytes) -> Response {
-    let should_compress = text.len() >= COMPRESSED_FROM_BYTES && accepts_gzip(request);
+pub(super) fn json_response(request: &Parts, text: Bytes) -> Response {
+    let should_compress = text.len() >= COMPRESSION_BYTES_MIN && accepts_gzip(request);
     match should_compress.then(|| gzip(&text, Compression::fast())).flatten() {
         Some(compressed) => {
             ([(header::CONTENT_TYPE, JSON), (header::CONTENT_ENCODING, "gzip")], compressed).into_response()

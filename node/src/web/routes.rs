@@ -1,5 +1,5 @@
-//! Maps the paths of the REST API to RPCs. Every RPC is available as `POST rpc/NAME`, and [`ROUTES`] adds conventional resource paths for
-//! the common ones.
+//! Maps the paths of the REST API to RPCs. Every RPC is available as `POST rpc/NAME`, and [`ROUTES`] adds conventional resource
+//! paths for the common RPCs. A *runner*, which many paths mention, is a command that the cluster runs on a host.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -10,15 +10,17 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use super::call::SERVICES;
 use super::reply::Problem;
 
-/// Method, path under `/api/v1/`, RPC, and aliases. An alias pairs a name that the HTTP request uses with the field of the RPC's request
-/// that it stands for. The first matching route wins.
+/// An HTTP method, a path template under `/api/v1/`, the name of an RPC, and a list of aliases. An alias is a pair: the name of a
+/// parameter in the HTTP request, and the field of the RPC's request message that the parameter sets.
 pub(super) type Route = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
+/// The first matching route wins.
 pub(super) const ROUTES: &[Route] = &[
-    // Paths for clients of the earlier product that this one replaces.
+    // Paths that are kept for clients of Stratavore's predecessor.
     ("GET", "health", "CheckHealth", &[]),
     ("GET", "status", "GetStatus", &[]),
-    // The cluster reconciles after every change by itself, so this call has nothing to trigger and only returns the status.
+    // The cluster brings the runners to their desired state by itself after every change. A request to `reconcile` therefore has
+    // nothing to trigger, and only returns the status.
     ("POST", "reconcile", "GetStatus", &[]),
     ("GET", "runners/list", "ListRunners", &[("project_name", "project")]),
     ("GET", "runners/get", "GetRunner", &[("id", "runner"), ("runner_id", "runner")]),
@@ -26,7 +28,7 @@ pub(super) const ROUTES: &[Route] = &[
     ("POST", "runners/stop", "KillRunners", &[("id", "runners"), ("runner_id", "runners")]),
     ("GET", "projects/list", "ListProjects", &[]),
     ("POST", "projects/create", "CreateProject", &[]),
-    // Resources.
+    // Conventional resource paths.
     ("GET", "projects", "ListProjects", &[]),
     ("POST", "projects", "CreateProject", &[]),
     ("GET", "projects/{project}", "ListProjects", &[("project", "name")]),
@@ -98,24 +100,26 @@ pub(super) fn placeholder(segment: &str) -> Option<&str> {
 /// Matches a path against a template, and returns the names and values of the placeholders.
 fn match_template(template: &'static str, path: &str) -> Option<Vec<(&'static str, String)>> {
     let (mut path_values, mut segments) = (Vec::new(), path.split('/'));
-    for wanted in template.split('/') {
+    for template_segment in template.split('/') {
         let segment = segments.next().filter(|segment| !segment.is_empty())?;
-        match placeholder(wanted) {
-            Some(name) => path_values.push((name, decoded(segment))),
-            None if wanted == segment => {}
+        match placeholder(template_segment) {
+            Some(name) => path_values.push((name, percent_decode(segment))),
+            None if template_segment == segment => {}
             None => return None,
         }
     }
     segments.next().is_none().then_some(path_values)
 }
 
-/// Percent-decodes a path segment with the query parser. `+` and `&` are escaped first, since they are special only in a query.
-fn decoded(segment: &str) -> String {
-    let pair = format!("={}", segment.replace('+', "%2B").replace('&', "%26"));
-    url::form_urlencoded::parse(pair.as_bytes()).map(|(_, value)| value).collect()
+/// Percent-decodes a path segment by parsing it as the value in the query string `=SEGMENT`. `+` and `&` are escaped first,
+/// because the query parser would otherwise treat them as a space and a separator.
+fn percent_decode(segment: &str) -> String {
+    let query = format!("={}", segment.replace('+', "%2B").replace('&', "%26"));
+    url::form_urlencoded::parse(query.as_bytes()).map(|(_, value)| value).collect()
 }
 
-pub(super) fn find(method: &Method, path: &str) -> Result<RouteMatch, Problem> {
+/// Finds the route for a request. `path` is the part after `/api/v1/`. A [`Problem`] is an HTTP error response.
+pub(super) fn match_route(method: &Method, path: &str) -> Result<RouteMatch, Problem> {
     if let Some(name) = path.strip_prefix("rpc/") {
         let rpc = RPCS.get(name).ok_or_else(Problem::unknown_path)?.clone();
         // Streaming RPCs also accept GET, since browsers open event streams and WebSockets only with that method.
@@ -126,15 +130,15 @@ pub(super) fn find(method: &Method, path: &str) -> Result<RouteMatch, Problem> {
         };
     }
     let mut allowed_methods = Vec::new();
-    for (verb, template, rpc, aliases) in ROUTES {
-        let (Some(path_values), Some(rpc)) = (match_template(template, path), RPCS.get(*rpc)) else {
+    for (route_method, template, rpc_name, aliases) in ROUTES {
+        let (Some(path_values), Some(rpc)) = (match_template(template, path), RPCS.get(*rpc_name)) else {
             continue;
         };
-        if *verb == method.as_str() {
+        if *route_method == method.as_str() {
             return Ok(RouteMatch { rpc: rpc.clone(), path_values, aliases });
         }
-        if !allowed_methods.contains(verb) {
-            allowed_methods.push(*verb);
+        if !allowed_methods.contains(route_method) {
+            allowed_methods.push(*route_method);
         }
     }
     Err(if allowed_methods.is_empty() {
@@ -147,23 +151,26 @@ pub(super) fn find(method: &Method, path: &str) -> Result<RouteMatch, Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::web::json::fields;
+    use crate::web::json::resolve_field_path;
 
     #[test]
-    fn every_route_names_an_rpc_and_fields_of_its_request() {
+    fn every_route_refers_to_an_existing_rpc_and_existing_request_fields() {
         for (_, template, rpc, aliases) in ROUTES {
-            let request = RPCS.get(*rpc).unwrap_or_else(|| panic!("there is no {rpc}")).input();
+            let request = RPCS.get(*rpc).unwrap_or_else(|| panic!("there is no RPC named {rpc}")).input();
             for name in
-                template.split('/').filter_map(placeholder).chain(aliases.iter().map(|(from, _)| *from))
+                template.split('/').filter_map(placeholder).chain(aliases.iter().map(|(alias, _)| *alias))
             {
-                assert!(fields(&request, aliases, name).is_some(), "{template}: {rpc} has no {name}");
+                assert!(
+                    resolve_field_path(&request, aliases, name).is_some(),
+                    "{template}: the request of {rpc} has no field for {name}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_segment_is_decoded_once_and_stays_one_value() {
-        let found = find(&Method::GET, "runners/a+b&c=d%2Fe%2541").unwrap();
+    fn a_path_segment_is_decoded_only_once_and_is_not_split_at_special_characters() {
+        let found = match_route(&Method::GET, "runners/a+b&c=d%2Fe%2541").unwrap();
         assert_eq!(found.path_values, [("runner", "a+b&c=d/e%41".to_owned())]);
     }
 }

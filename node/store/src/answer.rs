@@ -1,55 +1,70 @@
-//! Handles requests to this node's copy of the session store, from other nodes and from this node itself. A node's replies count
-//! towards a majority only if it is caught up: it has fetched all acknowledged data since it was new or lost its files.
+//! Handles requests to this node's copy of the session store, from other nodes and from this node itself. The store holds the
+//! data of coding-agent sessions as append-only *streams*, which are grouped into namespaces called *scopes*.
+//!
+//! Reads and writes need replies from a majority of the nodes. A node's reply counts only if the node is *caught up*. A node that
+//! is new, or has lost its files, is not caught up until it has fetched all acknowledged data from the other nodes.
 
 use std::sync::Arc;
 
 use crate::archive::Archive;
 use crate::node::Node;
-use crate::wire::{Cursor, Reply, Request, Verb, not_understood};
+use crate::wire::{Cursor, Reply, Request, Verb, not_understood_error};
 use crate::{CHUNK_MAX, Error, Result};
 
 impl Node {
-    pub(crate) async fn answer(self: &Arc<Self>, request: Request) -> Result<Reply> {
-        let verb = Verb::try_from(request.verb).map_err(|_| not_understood())?;
+    pub(crate) async fn handle_request(self: &Arc<Self>, request: Request) -> Result<Reply> {
+        let verb = Verb::try_from(request.verb).map_err(|_| not_understood_error())?;
         match verb {
             Verb::GetState | Verb::Write | Verb::Read => request.key.check()?,
             Verb::List | Verb::Delete => request.key.check_stream_or_scope()?,
+            // Fetch missing data from the other nodes here. `execute_on_disk` then only syncs it.
             Verb::CatchUp => self.catch_up().await?,
-            Verb::Scopes | Verb::Changes | Verb::Found => {}
+            Verb::Scopes | Verb::Changes | Verb::Initialize => {}
         }
-        check_length(&request.chunk.bytes)?;
-        let reply = self.work(move |node| node.serve(verb, &request)).await?;
-        let archive_error = self.archive.as_ref().and_then(Archive::own_error);
-        Ok(Reply { leads: self.cluster.is_leader(), archive_error, ..reply })
+        check_chunk_length(&request.chunk.bytes)?;
+        let reply = self.run_disk_job(move |node| node.execute_on_disk(verb, &request)).await?;
+        // Every reply also reports whether this node has a problem with the archive, the store's copy in S3.
+        let archive_error = self.archive.as_ref().and_then(Archive::local_error);
+        Ok(Reply { is_leader: self.cluster.is_leader(), archive_error, ..reply })
     }
 
-    fn serve(&self, verb: Verb, request: &Request) -> Result<Reply> {
+    fn execute_on_disk(&self, verb: Verb, request: &Request) -> Result<Reply> {
         let (disk, key) = (&self.disk, &request.key);
-        // Read the flag before the data, so that data read before the node was caught up does not count.
-        let mut reply = Reply { whole: disk.is_caught_up(), ..Reply::default() };
+        // Check `is_caught_up` before reading any data. In the other order, the node could catch up between the two steps, and
+        // the reply would present incomplete data as coming from a caught-up node.
+        let mut reply = Reply { is_caught_up: disk.is_caught_up(), ..Reply::default() };
         match verb {
             Verb::GetState => reply.state = disk.state(key)?,
             Verb::Read => reply.chunk = disk.read(key, request.offset, request.max)?,
+            // The catalog is the index of this node's streams. A listing continues after `key`, in sorted order.
             Verb::List => reply.entries = disk.catalog().streams_after(key)?,
             Verb::Scopes => reply.entries = disk.catalog().scopes_after(&key.scope),
             Verb::Changes => {
-                let mut change = if request.cursor.life == self.life { request.cursor.change } else { 0 };
-                reply.entries = disk.catalog().changes(&mut change);
-                reply.cursor = Cursor { life: self.life, change };
+                // List the streams that have changed since the cursor. Changes are renumbered whenever the store is opened, which
+                // also gives it a new `instance_id`. A cursor from an earlier instance therefore restarts at 0.
+                let mut change = if request.cursor.instance_id == self.instance_id {
+                    request.cursor.change_number
+                } else {
+                    0
+                };
+                reply.entries = disk.catalog().changes_after(&mut change);
+                reply.cursor = Cursor { instance_id: self.instance_id, change_number: change };
             }
             Verb::Write => {
+                // The archive has all bytes before `request.base`. If this node's stream ends earlier, it skips ahead to there.
                 reply.state = disk.write(key, request.base, &request.chunk)?;
                 disk.sync()?;
             }
             Verb::Delete => disk.set_tombstone(key).and_then(|()| disk.sync())?,
-            Verb::Found => disk.mark_caught_up()?,
+            // `Initialize` is sent only when the store is first used, so there is no data to catch up on.
+            Verb::Initialize => disk.mark_caught_up()?,
             Verb::CatchUp => disk.sync()?,
         }
         Ok(reply)
     }
 }
 
-pub(crate) fn check_length(bytes: &[u8]) -> Result<()> {
+pub(crate) fn check_chunk_length(bytes: &[u8]) -> Result<()> {
     match bytes.len() {
         ..=CHUNK_MAX => Ok(()),
         length => {

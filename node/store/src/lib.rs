@@ -1,6 +1,7 @@
-//! The session store, in which the nodes keep transcripts and checkpoints. It holds streams: byte sequences that only grow, each
-//! with one writer. Every node holds a prefix of each stream, and an append is acknowledged once a majority has it. An optional
-//! archive keeps a copy in object storage. `docs/store.md` has the rules and formats.
+//! The session store, in which the nodes keep the transcripts and checkpoints (saved working files) of coding-agent sessions. It
+//! holds streams: byte sequences that only grow, each with one writer. Every node holds a prefix of each stream, and an append is
+//! acknowledged once a majority of the nodes has it. An optional archive keeps a copy in object storage. `docs/store.md` has the
+//! rules and formats.
 
 mod answer;
 mod archive;
@@ -26,9 +27,10 @@ pub use store::Store;
 
 /// Maximum bytes per append and per read.
 pub const CHUNK_MAX: usize = 1 << 20;
-/// No request or answer between nodes is longer.
+/// Maximum bytes in a request or response between nodes.
 pub const MESSAGE_MAX: usize = 3 << 20;
-/// The file name of the streams that hold transcripts. They are indexed for search, and are refused last when space runs out.
+/// The value of [`Key::file`] for journals, the streams that hold transcripts. Journals are indexed for search. When space runs
+/// low, the store refuses appends to other streams before it refuses appends to journals.
 pub const JOURNAL: &str = "journal";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -43,7 +45,7 @@ pub enum Error {
     Deleted,
     #[error("{0}")]
     Full(String),
-    /// A write that fails with this may still take effect. Every operation can be repeated.
+    /// A write that fails with this error might still take effect. Every operation is safe to retry.
     #[error("{0}")]
     Unavailable(String),
     #[error("{0}")]
@@ -60,8 +62,8 @@ impl From<std::io::Error> for Error {
     }
 }
 
-/// Names a stream. The scope groups streams, such as those of one session, and the epoch tells one start of the session from
-/// another. Scope and file have 1 to 128 characters of `A-Za-z0-9._-`.
+/// Names a stream. `scope` groups streams, such as those of one session. A session can be started many times, and `epoch`
+/// identifies one start. `scope` and `file` each have 1 to 128 characters of `A-Za-z0-9._-`.
 #[derive(
     Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message, serde::Serialize, serde::Deserialize,
 )]
@@ -83,9 +85,9 @@ impl Key {
         check_name(&self.scope).and_then(|()| check_name(&self.file))
     }
 
-    /// Its path under `streams/`, on a node and in the archive.
+    /// The stream's path under `streams/`, on a node and in the archive.
     pub fn path(&self) -> String {
-        // With a prefix, `..` is a name like any other.
+        // The prefix `s-` keeps a scope named `..` from referring to the parent directory.
         match self.is_scope() {
             true => format!("s-{}", self.scope),
             false => format!("s-{}/{}-{}", self.scope, self.epoch, self.file),
@@ -104,7 +106,8 @@ impl Key {
         (key.check_stream_or_scope().is_ok() && key.path() == path).then_some(key)
     }
 
-    /// Stands for a whole scope, and sorts before its streams.
+    /// Returns the special key that stands for a whole scope, for example to record that the scope was deleted. It sorts before
+    /// the keys of the scope's streams.
     fn of_scope(scope: &str) -> Self {
         Self::new(scope, 0, "")
     }
@@ -129,20 +132,20 @@ fn check_name(name: &str) -> Result<()> {
     if (1..=128).contains(&name.len()) && name.bytes().all(allowed) {
         return Ok(());
     }
-    let shown: String = name.chars().take(140).collect();
+    let truncated: String = name.chars().take(140).collect();
     Err(Error::Invalid(format!(
-        "{shown:?} is not a valid name in the store; use 1 to 128 characters of A-Za-z0-9._-"
+        "{truncated:?} is not a valid name in the store; use 1 to 128 characters of A-Za-z0-9._-"
     )))
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Stream {
+pub struct StreamInfo {
     pub key: Key,
     pub length: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Hit {
+pub struct SearchHit {
     pub scope: String,
     pub excerpt: String,
 }
@@ -151,27 +154,29 @@ pub struct Hit {
 pub struct Status {
     /// Whether this node has caught up with all acknowledged data, and so counts towards majorities (rule S4 in
     /// docs/protocol.md).
-    pub whole: bool,
-    /// What the streams take on this node's disk.
+    pub is_caught_up: bool,
+    /// The bytes that the streams occupy on this node's disk.
     pub bytes: u64,
     pub bytes_max: u64,
     /// The bytes that the archive lacks, before compression; 0 without an archive.
     pub unarchived_bytes: u64,
-    /// This node's archive error, or else the leader's.
+    /// Why this node cannot use the archive. If this node has no such error, the leader's error is reported.
     pub archive_error: Option<String>,
 }
 
-/// What the store needs to know of the cluster. All methods but `call` are called often and must not block.
+/// What the store needs to know about the cluster. All methods except `call` are called often and must not block.
 pub trait Cluster: Send + Sync + 'static {
-    fn me(&self) -> u64;
-    /// The sets of voters: normally one, two during a joint membership change, none while they are unknown.
+    fn own_node_id(&self) -> u64;
+    /// The ids of the Raft voters, which are the nodes that count for a majority. There is normally one set of voters. During a
+    /// membership change there are two, the old and the new. The result is empty while the voters are unknown.
     fn voters(&self) -> Vec<Vec<u64>>;
     fn is_leader(&self) -> bool;
-    /// Whether the replicated state says that nothing was ever stored. The store calls no peer while this is true.
+    /// Whether the store has never been used, according to the cluster's Raft state. While this is true, the store sends no
+    /// requests to other nodes.
     fn is_unused(&self) -> bool;
     /// The keys that encrypt the archive, the newest last.
     fn archive_keys(&self) -> Vec<[u8; 32]>;
-    /// Carries `request` to [`Store::answer`] of another node.
+    /// Sends `request` to another node, which passes it to its [`Store::handle_request`], and returns the response.
     fn call(&self, node: u64, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 }
 
@@ -181,26 +186,26 @@ pub struct Config {
     pub bytes_max: u64,
     pub archive: Option<ArchiveConfig>,
     /// Extracts the searchable text from one line of a journal. The line is passed without its newline.
-    pub text_of: fn(&[u8]) -> Option<String>,
+    pub searchable_text: fn(&[u8]) -> Option<String>,
 }
 
-/// The store's intervals and timeouts. Only tests need other values than the default.
+/// The store's intervals and timeouts. Only tests change the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pace {
-    /// The time between two rounds of fetching from peers. The other background loops use multiples of it.
-    pub round: Duration,
+pub struct Timing {
+    /// The time between two rounds of fetching missing data from peers. The other background loops use multiples of it.
+    pub round_interval: Duration,
     /// How long an operation keeps retrying after failures.
     pub max_wait: Duration,
-    /// How long a node may take to answer.
-    pub call: Duration,
+    /// How long to wait for the response of another node.
+    pub call_timeout: Duration,
 }
 
-impl Default for Pace {
+impl Default for Timing {
     fn default() -> Self {
         Self {
-            round: Duration::from_secs(1),
+            round_interval: Duration::from_secs(1),
             max_wait: Duration::from_secs(5),
-            call: Duration::from_secs(10),
+            call_timeout: Duration::from_secs(10),
         }
     }
 }

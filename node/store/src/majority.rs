@@ -1,5 +1,8 @@
-//! Sends a request of the session store to one node, or to all voters until a majority has answered. Only nodes that are caught
-//! up count towards a majority: a new or emptied node must first fetch all acknowledged data (rule S4 in docs/protocol.md).
+//! Sends a request to one node, or to all Raft voters until a majority has answered. The requests are those of the session store,
+//! where the nodes keep the conversations and files of coding agents.
+//!
+//! Only nodes that are *caught up* count towards a majority. A node that is new or has lost its files is caught up once it has
+//! fetched all data that was acknowledged to writers (rule S4 in docs/protocol.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,101 +13,120 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::node::{Node, lock, task_failed};
+use crate::node::{Node, lock, task_error};
 use crate::wire::{Reply, Request, decode, encode};
 use crate::{Error, Result};
 
-/// The most calls in flight to one node. It limits the memory that an unresponsive node ties up.
+/// The maximum number of calls in flight to one node. It limits the memory taken by calls that wait for an unresponsive node.
 const CALLS_MAX: usize = 32;
 
-pub(crate) fn is_majority(set: &[u64], counts: impl Fn(&u64) -> bool) -> bool {
-    set.iter().filter(|node| counts(node)).count() > set.len() / 2
+/// Whether `predicate` holds for more than half of `voters`.
+pub(crate) fn is_majority(voters: &[u64], predicate: impl Fn(&u64) -> bool) -> bool {
+    voters.iter().filter(|node| predicate(node)).count() > voters.len() / 2
 }
 
 impl Node {
-    /// Sends a request to `peer`. Once sent, the request continues even if its future is dropped, so that the slowest node gets
-    /// its copy too.
+    /// Sends a request to `peer`, which can be this node. Once sent, the request continues even if the returned future is
+    /// dropped. A slow node therefore still receives a write after the caller has its majority and has stopped waiting.
     pub(crate) fn ask(self: &Arc<Self>, peer: u64, request: Request) -> BoxFuture<'static, Result<Reply>> {
         let node = self.clone();
-        let calls =
-            lock(&self.calls).entry(peer).or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX))).clone();
-        let silent = move |_| Error::Unavailable(format!("node {peer} did not answer in time"));
+        let call_limit = lock(&self.call_limits)
+            .entry(peer)
+            .or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX)))
+            .clone();
+        let timeout_error = move |_| Error::Unavailable(format!("node {peer} did not answer in time"));
         async move {
-            let deadline = Instant::now() + node.pace.call;
-            let permit = timeout_at(deadline, calls.acquire_owned()).await.map_err(silent)?;
+            let deadline = Instant::now() + node.pace.call_timeout;
+            let permit = timeout_at(deadline, call_limit.acquire_owned()).await.map_err(timeout_error)?;
             let call = tokio::spawn(async move {
                 let _permit = permit;
-                timeout_at(deadline, node.send(peer, request)).await.map_err(silent)?
+                timeout_at(deadline, node.send_now(peer, request)).await.map_err(timeout_error)?
             });
-            call.await.map_err(task_failed)??.checked(peer)
+            call.await.map_err(task_error)??.into_result(peer)
         }
         .boxed()
     }
 
-    async fn send(self: &Arc<Self>, peer: u64, request: Request) -> Result<Reply> {
+    async fn send_now(self: &Arc<Self>, peer: u64, request: Request) -> Result<Reply> {
+        // The replicated state records whether anything was ever stored. Until it says so, the store is dormant and sends no
+        // requests.
         if self.cluster.is_unused() {
             return Err(Error::Unavailable("this node has not yet learnt that the store is in use".into()));
         }
-        if peer == self.cluster.me() {
-            return Ok(self.answer(request).await.unwrap_or_else(Reply::refusal));
+        if peer == self.cluster.own_node_id() {
+            return Ok(self.handle_request(request).await.unwrap_or_else(Reply::from_error));
         }
-        let answer = self.cluster.call(peer, encode(&request)).await;
-        decode(&answer.map_err(|why| Error::Unavailable(format!("node {peer} cannot be reached: {why}")))?)
+        let response = self.cluster.call(peer, encode(&request)).await;
+        decode(
+            &response
+                .map_err(|reason| Error::Unavailable(format!("node {peer} cannot be reached: {reason}")))?,
+        )
     }
 
     /// Like `ask`, but fails if the peer is not caught up. Use it for replies that count towards a majority.
     pub(crate) async fn ask_caught_up(self: &Arc<Self>, peer: u64, request: Request) -> Result<Reply> {
         let reply = self.ask(peer, request).await?;
-        if reply.whole {
+        if reply.is_caught_up {
             return Ok(reply);
         }
-        let cause = reply.archive_error.map(|why| format!(": {why}")).unwrap_or_default();
+        // The peer also reports any problem that it has with the archive, the store's copy in object storage. That problem might
+        // be why it has not caught up.
+        let cause = reply.archive_error.map(|reason| format!(": {reason}")).unwrap_or_default();
         Err(Error::Unavailable(format!("node {peer} is new or lost its files, and has not caught up{cause}")))
     }
 
-    /// Repeats `attempt` while it fails with [`Error::Unavailable`], for at most `pace.max_wait`.
+    /// Repeats `attempt` while it fails with [`Error::Unavailable`], for at most `self.pace.max_wait`. (`pace` holds the store's
+    /// timing settings.)
     pub(crate) async fn with_retries<T, F>(&self, attempt: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        let (deadline, mut pause) = (Instant::now() + self.pace.max_wait, 0.02);
+        // The pause is measured in rounds. A round is the base interval of the store's background tasks.
+        let (deadline, mut pause_in_rounds) = (Instant::now() + self.pace.max_wait, 0.02);
         loop {
             match Box::pin(attempt()).await {
                 Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
                 other => return other,
             }
-            self.rest(pause).await;
-            pause = f64::min(pause * 2.0, 0.25);
+            self.sleep_rounds(pause_in_rounds).await;
+            pause_in_rounds = f64::min(pause_in_rounds * 2.0, 0.25);
         }
     }
 
-    /// Runs `each` for all voters, and ends as soon as it has succeeded for a majority or no longer can.
-    pub(crate) async fn majority<T, F>(&self, each: impl Fn(u64) -> F) -> Result<BTreeMap<u64, T>>
+    /// Runs `operation` for all voters at once. Returns the results by node id as soon as a majority has succeeded, and fails as
+    /// soon as that has become impossible.
+    pub(crate) async fn run_until_majority<T, F>(
+        &self,
+        operation: impl Fn(u64) -> F,
+    ) -> Result<BTreeMap<u64, T>>
     where
         F: Future<Output = Result<T>>,
     {
-        let (began, each) = (Instant::now(), &each);
+        let (began, operation) = (Instant::now(), &operation);
         let (mut asked, mut running) = (BTreeSet::new(), FuturesUnordered::new());
         let (mut answers, mut errors) = (BTreeMap::new(), BTreeMap::new());
         loop {
-            // Read again each time: a majority of former voters guarantees nothing.
-            let sets = self.cluster.voters();
-            if sets.iter().all(Vec::is_empty) {
+            // The voters are read in every iteration, because they can change and a majority of former voters guarantees nothing.
+            // During a membership change there are two sets of voters, the old and the new, and each set needs a majority.
+            let voter_sets = self.cluster.voters();
+            if voter_sets.iter().all(Vec::is_empty) {
                 return Err(Error::Unavailable("this node does not know the voters yet; try again".into()));
             }
-            if sets.iter().all(|set| is_majority(set, |node| answers.contains_key(node))) {
+            if voter_sets.iter().all(|set| is_majority(set, |node| answers.contains_key(node))) {
                 return Ok(answers);
             }
-            let has_failed = sets.iter().any(|set| !is_majority(set, |node| !errors.contains_key(node)));
-            if has_failed || began.elapsed() > self.pace.max_wait + self.pace.call {
+            let is_majority_impossible =
+                voter_sets.iter().any(|set| !is_majority(set, |node| !errors.contains_key(node)));
+            if is_majority_impossible || began.elapsed() > self.pace.max_wait + self.pace.call_timeout {
                 return Err(choose_error(errors));
             }
-            for node in sets.concat() {
+            for node in voter_sets.concat() {
                 if asked.insert(node) {
-                    running.push(async move { (node, self.with_retries(|| each(node)).await) });
+                    running.push(async move { (node, self.with_retries(|| operation(node)).await) });
                 }
             }
-            match timeout(self.pace.round, running.next()).await {
+            match timeout(self.pace.round_interval, running.next()).await {
+                // The requested data was deleted. A deletion is final, so one node's word is enough.
                 Ok(Some((_, Err(Error::Deleted)))) => return Err(Error::Deleted),
                 Ok(Some((node, Err(error)))) => drop(errors.insert(node, error)),
                 Ok(Some((node, Ok(answer)))) => drop(answers.insert(node, answer)),
@@ -114,11 +136,11 @@ impl Node {
     }
 }
 
-/// Chooses the error to report. A node's explicit refusal is more informative than an unreachable node.
+/// Chooses the error to report. Any other error is preferred to `Unavailable`, which says the least about the cause.
 fn choose_error(errors: BTreeMap<u64, Error>) -> Error {
-    if let Some(refusal) = errors.values().find(|error| !matches!(error, Error::Unavailable(_))) {
-        return refusal.clone();
+    if let Some(specific_error) = errors.values().find(|error| !matches!(error, Error::Unavailable(_))) {
+        return specific_error.clone();
     }
     let causes: String = errors.values().map(|error| format!(" ({error})")).collect();
-    Error::Unavailable(format!("the store has no majority{causes}; bring back what is missing and try again"))
+    Error::Unavailable(format!("the store has no majority{causes}; make those nodes available and try again"))
 }

@@ -1,5 +1,5 @@
-//! The state that all parts of the session store share on one node. A [`Node`] lasts from opening the store's directory until the
-//! store is closed or the directory is found emptied; in that case a new one replaces it.
+//! The state that all parts of the session store share on one node. The session store keeps the transcripts and saved files of
+//! coding-agent sessions as *streams*: byte sequences that only grow, and that the nodes copy from each other.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -10,38 +10,43 @@ use tokio::sync::Semaphore;
 use crate::archive::Archive;
 use crate::disk::Disk;
 use crate::search::Search;
-use crate::{Cluster, Config, Error, Pace, Result};
+use crate::{Cluster, Config, Error, Result, Timing};
 
+/// One opened instance of the store. If the store's directory is emptied while it is open, the store is reopened, and a new
+/// `Node` replaces this one.
 pub(crate) struct Node {
     pub config: Config,
     pub cluster: Arc<dyn Cluster>,
-    pub pace: Pace,
-    /// A random id of this instance. Peers notice by it that the store was reopened.
-    pub life: u64,
+    /// The store's intervals and timeouts.
+    pub pace: Timing,
+    /// A random id of this instance. When the id changes, the other nodes know that the store was reopened.
+    pub instance_id: u64,
     pub disk: Disk,
+    /// The copy of the streams in object storage, if one is configured.
     pub archive: Option<Archive>,
     pub search: Search,
-    /// Limits the calls in flight to each node.
-    pub calls: Mutex<HashMap<u64, Arc<Semaphore>>>,
+    /// For each other node, by node id, a semaphore that limits the calls in flight to that node.
+    pub call_limits: Mutex<HashMap<u64, Arc<Semaphore>>>,
     /// Locks that keep a stream from being fetched from two peers at once. The hash of the stream's name selects the lock.
-    pub pulls: [tokio::sync::Mutex<()>; 64],
-    /// Whether this instance was closed. All file work holds the read lock, so that none continues after the store is reopened.
-    ended: RwLock<bool>,
+    pub fetch_locks: [tokio::sync::Mutex<()>; 64],
+    /// Whether this instance was closed. Every file operation holds the read lock, so closing waits for them all, and none
+    /// is still running when the store is reopened.
+    is_closed: RwLock<bool>,
 }
 
 impl Node {
-    pub(crate) fn open(config: Config, cluster: Arc<dyn Cluster>, pace: Pace) -> Result<Arc<Self>> {
+    pub(crate) fn open(config: Config, cluster: Arc<dyn Cluster>, pace: Timing) -> Result<Arc<Self>> {
         let disk = Disk::open(&config.dir, config.bytes_max).map_err(|error| {
             let dir = config.dir.display();
             Error::Io(format!("cannot open the store in {dir}: {error}; check that directory and its disk"))
         })?;
         Ok(Arc::new(Self {
             archive: config.archive.clone().map(|archive| Archive::new(archive, cluster.clone())),
-            life: RandomState::new().hash_one(()),
+            instance_id: RandomState::new().hash_one(()),
             search: Search::default(),
-            calls: Mutex::default(),
-            pulls: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
-            ended: RwLock::new(false),
+            call_limits: Mutex::default(),
+            fetch_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
+            is_closed: RwLock::new(false),
             config,
             cluster,
             pace,
@@ -49,55 +54,58 @@ impl Node {
         }))
     }
 
-    /// Runs `job` off the async threads. Its result counts only if the directory is still there afterwards.
-    pub(crate) async fn work<T: Send + 'static>(
+    /// Runs `job` on a thread for blocking work. Fails with `Unavailable` if this instance is closed, or if the disk is *broken*
+    /// before or after the job: the store's directory was emptied or tampered with, or a sync has failed.
+    pub(crate) async fn run_disk_job<T: Send + 'static>(
         self: &Arc<Self>,
         job: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let node = self.clone();
-        blocking(move || {
-            let ended = node.ended.read().unwrap_or_else(PoisonError::into_inner);
-            let result = (!*ended && !node.disk.is_gone()).then(|| job(&node));
-            result.filter(|_| !node.disk.is_gone()).unwrap_or_else(|| {
-                Err(Error::Unavailable("the store was closed or its directory emptied; try again".into()))
+        run_blocking(move || {
+            let is_closed = node.is_closed.read().unwrap_or_else(PoisonError::into_inner);
+            let result = (!*is_closed && !node.disk.is_broken()).then(|| job(&node));
+            result.filter(|_| !node.disk.is_broken()).unwrap_or_else(|| {
+                Err(Error::Unavailable("the store was closed or its directory was emptied; try again".into()))
             })
         })
         .await
     }
 
-    /// Closes this instance. Blocks until no file work is in progress.
-    pub(crate) fn end(&self) {
-        *self.ended.write().unwrap_or_else(PoisonError::into_inner) = true;
+    /// Closes this instance. Blocks until no file operation is in progress.
+    pub(crate) fn close(&self) {
+        *self.is_closed.write().unwrap_or_else(PoisonError::into_inner) = true;
         self.search.close();
     }
 
-    /// Whether the store is empty, so that every query finds nothing. The disk is checked too, since the replicated state is
-    /// outdated while the Raft log is replayed.
+    /// Whether nothing was ever stored, so that every query finds nothing. The cluster's replicated state records this, but that
+    /// state is outdated while the Raft log is replayed. So the disk must show no sign of use either. One sign is a stream. The
+    /// other is the mark that this node has *caught up* (fetched all the data of the other nodes), because nodes only do that in
+    /// a store that is in use.
     pub(crate) fn is_unused(&self) -> bool {
         self.cluster.is_unused()
             && !self.disk.is_caught_up()
-            && !self.disk.catalog().any(|state| !state.deleted)
+            && !self.disk.catalog().any_state(|stream| !stream.deleted)
     }
 
-    /// The other voters.
+    /// The ids of the other nodes that vote in Raft.
     pub(crate) fn peers(&self) -> BTreeSet<u64> {
-        let me = self.cluster.me();
+        let me = self.cluster.own_node_id();
         self.cluster.voters().into_iter().flatten().filter(|node| *node != me).collect()
     }
 
-    /// Sleeps for this multiple of `pace.round`.
-    pub(crate) async fn rest(&self, rounds: f64) {
-        tokio::time::sleep(self.pace.round.mul_f64(rounds)).await;
+    /// Sleeps for `rounds` times the base interval of the store's background loops.
+    pub(crate) async fn sleep_rounds(&self, rounds: f64) {
+        tokio::time::sleep(self.pace.round_interval.mul_f64(rounds)).await;
     }
 }
 
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     job: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(job).await.map_err(task_failed)?
+    tokio::task::spawn_blocking(job).await.map_err(task_error)?
 }
 
-pub(crate) fn task_failed(error: tokio::task::JoinError) -> Error {
+pub(crate) fn task_error(error: tokio::task::JoinError) -> Error {
     Error::Io(format!("a task of the store failed: {error}; see the node's log"))
 }
 

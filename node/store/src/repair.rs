@@ -1,6 +1,13 @@
-//! The session store's repair loop: it polls the other voters for changed streams (append-only files) and fetches the bytes that
-//! this node lacks. It also decides when a new or emptied node is caught up, which means that it has all acknowledged data and
-//! may count towards majorities (rule S4 in docs/protocol.md).
+//! The repair loop of the session store, in which the nodes keep the data of coding-agent sessions as *streams* (append-only
+//! files). The loop polls the other Raft voters for changed streams and fetches the bytes that this node lacks.
+//!
+//! The loop also decides when a node that is new or has lost its files has *caught up*, which means that it has all data that was
+//! acknowledged to writers. Only then does the node count toward majorities (rule S4 in docs/protocol.md).
+//!
+//! The *archive* is an optional copy of the streams in object storage.
+//!
+//! A [`StreamState`] describes one node's copy of a stream. The copy runs from `base` to `end`; the bytes before `base` are in
+//! the archive. `archived` is the number of the stream's bytes that the archive has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,10 +17,10 @@ use futures::{FutureExt, StreamExt, stream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::disk::unless_deleted;
+use crate::disk::ignore_deleted;
 use crate::majority::is_majority;
 use crate::node::Node;
-use crate::wire::{Chunk, Cursor, Entry, PAGE, Request, State, Verb};
+use crate::wire::{Chunk, Cursor, Entry, PAGE_ENTRIES_MAX, Request, StreamState, Verb};
 use crate::{CHUNK_MAX, Error, Key, Result};
 
 /// How far this node has read one peer's list of changes.
@@ -21,208 +28,254 @@ use crate::{CHUNK_MAX, Error, Key, Result};
 struct PeerProgress {
     cursor: Cursor,
     /// Changes that the peer has reported and this node has not fetched yet.
-    wanted: BTreeMap<Key, State>,
-    leads: bool,
+    pending: BTreeMap<Key, StreamState>,
+    /// Whether the peer was the Raft leader in its last reply.
+    is_leader: bool,
 }
 
 impl Node {
     /// Runs the loop. Each peer is polled by its own task, so that an unresponsive peer delays no other.
     pub(crate) async fn repair(self: &Arc<Self>) {
-        let (mut rounds, mut busy) = (JoinSet::new(), BTreeSet::new());
+        let (mut tasks, mut busy_peers) = (JoinSet::new(), BTreeSet::new());
         let mut progress_by_peer = BTreeMap::<u64, PeerProgress>::new();
-        // The peers that this node has caught up with under these voters, and whether they were caught up themselves.
-        let (mut voters, mut reached) = (Vec::new(), BTreeMap::new());
-        let mut pause = 0.02;
+        // `voter_sets` holds one set of voters, or the old and the new set during a membership change. `fetched_from` holds the
+        // peers from which this node has fetched everything since the voters last changed, and whether each peer was caught up.
+        let (mut voter_sets, mut fetched_from) = (Vec::new(), BTreeMap::new());
+        // The pause between polls, in *rounds*. A round is the normal interval of the store's background loops. A node that is
+        // catching up uses this shorter, growing pause instead of a whole round.
+        let mut pause_rounds = 0.02;
         loop {
-            let (now, peers) = (self.cluster.voters(), self.peers());
-            if now != voters {
-                (voters, reached, pause) = (now, BTreeMap::new(), 0.02);
+            let (current_sets, peers) = (self.cluster.voters(), self.peers());
+            if current_sets != voter_sets {
+                (voter_sets, fetched_from, pause_rounds) = (current_sets, BTreeMap::new(), 0.02);
             }
-            while let Some(Ok((peer, progress, voters_then, outcome))) = rounds.try_join_next() {
-                busy.remove(&peer);
+            while let Some(Ok((peer, progress, sets_at_start, outcome))) = tasks.try_join_next() {
+                busy_peers.remove(&peer);
                 progress_by_peer.insert(peer, progress);
                 match outcome {
-                    Ok(whole) if voters_then == voters => drop(reached.insert(peer, whole)),
+                    Ok(peer_is_caught_up) if sets_at_start == voter_sets => {
+                        fetched_from.insert(peer, peer_is_caught_up);
+                    }
                     Ok(_) => {}
-                    Err::<_, Error>(error) => tracing::debug!(peer, %error, "the store's repair is not done"),
+                    Err::<_, Error>(error) => {
+                        tracing::debug!(peer, %error, "the store could not fetch everything from this peer")
+                    }
                 }
             }
             progress_by_peer.retain(|peer, _| peers.contains(peer));
-            for peer in peers.into_iter().filter(|peer| busy.insert(*peer)) {
-                let (node, voters) = (self.clone(), voters.clone());
+            for peer in peers.into_iter().filter(|peer| busy_peers.insert(*peer)) {
+                let (node, voter_sets) = (self.clone(), voter_sets.clone());
                 let mut progress = progress_by_peer.remove(&peer).unwrap_or_default();
-                rounds.spawn(async move {
-                    let outcome = node.round(peer, &mut progress).await;
-                    (peer, progress, voters, outcome)
+                tasks.spawn(async move {
+                    let outcome = node.fetch_from_peer(peer, &mut progress).await;
+                    (peer, progress, voter_sets, outcome)
                 });
             }
-            if !self.disk.is_caught_up() && self.has_all(&voters, &reached) {
-                match self.work(|node| node.disk.mark_caught_up()).await {
+            if !self.disk.is_caught_up() && self.has_all_acknowledged_data(&voter_sets, &fetched_from) {
+                match self.run_disk_job(|node| node.disk.mark_caught_up()).await {
                     Ok(()) => tracing::info!("the store has caught up and counts toward majorities"),
                     Err(error) => tracing::warn!(%error, "the store has caught up but cannot record that"),
                 }
             }
-            pause = f64::min(pause * 1.5, 0.5);
-            self.rest(if self.disk.is_caught_up() { 1.0 } else { pause }).await;
+            pause_rounds = f64::min(pause_rounds * 1.5, 0.5);
+            self.sleep_rounds(if self.disk.is_caught_up() { 1.0 } else { pause_rounds }).await;
         }
     }
 
-    /// Whether this node can be sure that it has all acknowledged data. `reached` holds the peers that it has fetched everything
-    /// from, and whether each was caught up itself.
-    fn has_all(&self, voters: &[Vec<u64>], reached: &BTreeMap<u64, bool>) -> bool {
-        let me = self.cluster.me();
-        // A learner is never caught up: appends are acknowledged without it, so it may lack data by the time it becomes a voter.
-        if !voters.iter().any(|set| set.contains(&me)) {
+    /// Whether this node can be sure that it has all acknowledged data. `fetched_from` holds the peers from which it has fetched
+    /// everything, and whether each peer was caught up.
+    fn has_all_acknowledged_data(&self, voter_sets: &[Vec<u64>], fetched_from: &BTreeMap<u64, bool>) -> bool {
+        let me = self.cluster.own_node_id();
+        // A learner never counts as caught up. Appends are acknowledged without it, so it might lack data by the time it becomes
+        // a voter.
+        if !voter_sets.iter().any(|set| set.contains(&me)) {
             return false;
         }
         let has_caught_up_majority =
-            |set: &Vec<u64>| is_majority(set, |node| reached.get(node) == Some(&true));
-        let all_reached = |set: &Vec<u64>| set.iter().all(|node| *node == me || reached.contains_key(node));
-        if voters.iter().all(has_caught_up_majority) {
+            |set: &Vec<u64>| is_majority(set, |node| fetched_from.get(node) == Some(&true));
+        let has_fetched_from_all =
+            |set: &Vec<u64>| set.iter().all(|node| *node == me || fetched_from.contains_key(node));
+        if voter_sets.iter().all(has_caught_up_majority) {
             return true;
         }
-        // No node has more data, but the archive (the copy in object storage) may. An unavailable archive is skipped only if some
-        // peer is caught up.
-        voters.iter().all(|set| has_caught_up_majority(set) || all_reached(set))
+        // Without a caught-up majority, this node must have fetched from every other voter. Even then the archive might have more
+        // data, so this node must also *adopt* the archive's streams, which means adding them to its own list of streams.
+        // `request_adoption` starts that, and returns whether it is done. If the archive is unavailable, one caught-up peer is
+        // accepted instead of the adoption.
+        voter_sets.iter().all(|set| has_caught_up_majority(set) || has_fetched_from_all(set))
             && self.archive.as_ref().is_none_or(|archive| {
                 archive.request_adoption()
-                    || (archive.is_unavailable(self.pace) && reached.values().any(|whole| *whole))
+                    || (archive.is_unavailable(self.pace)
+                        && fetched_from.values().any(|peer_is_caught_up| *peer_is_caught_up))
             })
     }
 
-    /// Fetches all that was acknowledged before now.
+    /// Fetches all data that was acknowledged before this call.
     pub(crate) fn catch_up(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
-        let each = move |peer| async move {
-            let own = peer == self.cluster.me();
-            match if own {
+        let fetch_from = move |peer| async move {
+            let is_this_node = peer == self.cluster.own_node_id();
+            let is_caught_up = if is_this_node {
                 self.disk.is_caught_up()
             } else {
-                self.round(peer, &mut PeerProgress::default()).await?
-            } {
+                self.fetch_from_peer(peer, &mut PeerProgress::default()).await?
+            };
+            match is_caught_up {
                 true => Ok(()),
                 false => Err(Error::Unavailable(format!("node {peer} has not caught up"))),
             }
         };
-        async move { self.majority(each).await.map(drop) }.boxed()
+        async move { self.run_until_majority(fetch_from).await.map(drop) }.boxed()
     }
 
-    /// Fetches all that `peer` has now, and returns whether the peer was caught up. This takes one message if nothing has
-    /// changed.
-    async fn round(self: &Arc<Self>, peer: u64, progress: &mut PeerProgress) -> Result<bool> {
-        let (whole, mut outcome) = (self.follow(peer, progress).await?, Ok(()));
-        let (wanted, leads) = (std::mem::take(&mut progress.wanted), progress.leads);
-        if wanted.is_empty() {
-            return Ok(whole);
+    /// Fetches everything that `peer` has now, and returns whether the peer was caught up. If nothing has changed, this takes
+    /// only one request.
+    async fn fetch_from_peer(self: &Arc<Self>, peer: u64, progress: &mut PeerProgress) -> Result<bool> {
+        let (peer_is_caught_up, mut outcome) = (self.read_changes(peer, progress).await?, Ok(()));
+        let (pending, peer_is_leader) = (std::mem::take(&mut progress.pending), progress.is_leader);
+        if pending.is_empty() {
+            return Ok(peer_is_caught_up);
         }
-        progress.wanted.clone_from(&wanted);
-        let take = |(key, state): (Key, State)| async move {
-            (Instant::now(), self.pull(peer, &key, state, leads).await, key)
+        progress.pending.clone_from(&pending);
+        let apply = |(key, state): (Key, StreamState)| async move {
+            (Instant::now(), self.apply_change(peer, &key, state, peer_is_leader).await, key)
         };
-        let mut pulls = stream::iter(wanted).map(take).buffer_unordered(4);
-        while let Some((began, result, key)) = pulls.next().await {
-            match unless_deleted(result) {
-                Ok(()) => drop(progress.wanted.remove(&key)),
-                // Stop after a timeout. Otherwise an unresponsive peer would hold the lock of one stream after another, and block
-                // fetches from other peers.
-                Err(silent @ Error::Unavailable(_)) if began.elapsed() >= self.pace.call => {
-                    return Err(silent);
+        let mut results = stream::iter(pending).map(apply).buffer_unordered(4);
+        while let Some((started_at, result, key)) = results.next().await {
+            match ignore_deleted(result) {
+                Ok(()) => drop(progress.pending.remove(&key)),
+                // Stop if the fetch took as long as the time limit of a call. Each fetch locks its stream, so continuing with an
+                // unresponsive peer would block one stream after another from being fetched from other peers.
+                Err(timeout_error @ Error::Unavailable(_))
+                    if started_at.elapsed() >= self.pace.call_timeout =>
+                {
+                    return Err(timeout_error);
                 }
                 Err(error) => outcome = Err(error),
             }
         }
-        self.work(|node| node.disk.sync()).await?;
-        outcome.map(|()| whole)
+        self.run_disk_job(|node| node.disk.sync()).await?;
+        outcome.map(|()| peer_is_caught_up)
     }
 
-    /// Reads the peer's new changes into `progress.wanted`, and returns whether the peer is caught up.
-    async fn follow(self: &Arc<Self>, peer: u64, progress: &mut PeerProgress) -> Result<bool> {
+    /// Reads the peer's new changes into `progress.pending`, and returns whether the peer is caught up.
+    async fn read_changes(self: &Arc<Self>, peer: u64, progress: &mut PeerProgress) -> Result<bool> {
         loop {
             let request = Request { cursor: progress.cursor, ..Request::new(Verb::Changes, &Key::default()) };
             let reply = self.ask(peer, request).await?;
-            if reply.cursor.life != progress.cursor.life {
-                progress.wanted.clear();
+            // A peer gets a new `instance_id` whenever it opens its store, and then renumbers its changes and reports them again.
+            if reply.cursor.instance_id != progress.cursor.instance_id {
+                progress.pending.clear();
             }
-            let led = std::mem::replace(&mut progress.leads, reply.leads);
-            if let (Some(archive), true) = (&self.archive, reply.leads) {
+            let was_leader = std::mem::replace(&mut progress.is_leader, reply.is_leader);
+            if let (Some(archive), true) = (&self.archive, reply.is_leader) {
+                // Remember whether the leader has trouble using the archive.
                 archive.set_leader_error(reply.archive_error);
-                // Only the leader's archived lengths count. The peer has just become leader, so read its changes again from the
-                // start.
-                if !led {
+                // How much of a stream is archived is taken only from the leader. If this peer has just become the leader, its
+                // earlier reports of that were ignored, so read its changes again from the start.
+                if !was_leader {
                     progress.cursor = Cursor::default();
                     continue;
                 }
             }
             progress.cursor = reply.cursor;
-            let is_last = reply.entries.len() < PAGE;
+            let is_last_page = reply.entries.len() < PAGE_ENTRIES_MAX;
             for Entry { key, state } in reply.entries {
-                let differs =
-                    |own: State| own.end != state.end || (reply.leads && own.archived != state.archived);
-                if self.disk.state(&key).is_ok_and(|own| state.deleted || (!key.is_scope() && differs(own))) {
-                    progress.wanted.insert(key, state);
+                let differs = |local: StreamState| {
+                    local.end != state.end || (reply.is_leader && local.archived != state.archived)
+                };
+                // `state()` fails if this node has already deleted the stream. A key can also name a *scope*, a group of streams.
+                // A scope has no bytes of its own, so only its deletion matters.
+                if self
+                    .disk
+                    .state(&key)
+                    .is_ok_and(|local| state.deleted || (!key.is_scope() && differs(local)))
+                {
+                    progress.pending.insert(key, state);
                 } else {
-                    progress.wanted.remove(&key);
+                    progress.pending.remove(&key);
                 }
             }
-            if is_last {
-                return Ok(reply.whole);
+            if is_last_page {
+                return Ok(reply.is_caught_up);
             }
         }
     }
 
-    async fn pull(self: &Arc<Self>, peer: u64, key: &Key, theirs: State, leads: bool) -> Result<()> {
-        let name = key.clone();
-        if theirs.deleted {
-            return self.work(move |node| node.disk.set_tombstone(&name)).await;
+    /// Applies a change that `peer` has reported for one stream: a deletion, a new archived length, or new bytes.
+    async fn apply_change(
+        self: &Arc<Self>,
+        peer: u64,
+        key: &Key,
+        peer_state: StreamState,
+        peer_is_leader: bool,
+    ) -> Result<()> {
+        let owned_key = key.clone();
+        if peer_state.deleted {
+            return self.run_disk_job(move |node| node.disk.set_tombstone(&owned_key)).await;
         }
-        if leads && self.disk.state(key)?.archived != theirs.archived {
-            self.work(move |node| node.disk.set_archived(&name, theirs.archived)).await?;
+        if peer_is_leader && self.disk.state(key)?.archived != peer_state.archived {
+            self.run_disk_job(move |node| node.disk.set_archived(&owned_key, peer_state.archived)).await?;
         }
-        match self.copy(peer, key, theirs).await {
-            Err(Error::Conflict(_)) => self.resolve_conflict(key, theirs).await,
+        match self.fetch_missing_bytes(peer, key, peer_state).await {
+            Err(Error::Conflict(_)) => self.resolve_conflict(key, peer_state).await,
             other => other,
         }
     }
 
-    /// Fetches the bytes that this node lacks. It asks by offset, since the peer may have split the bytes differently in its file
-    /// (rule S5).
-    async fn copy(self: &Arc<Self>, peer: u64, key: &Key, theirs: State) -> Result<()> {
-        let _turn =
-            self.pulls[crc32fast::hash(key.path().as_bytes()) as usize % self.pulls.len()].lock().await;
-        let mut chunk = Chunk::empty(theirs.end);
+    /// Fetches the bytes of a stream that this node lacks. They are requested by their offset in the stream, because the peer
+    /// might have split the stream into different pieces in its file (rule S5).
+    async fn fetch_missing_bytes(
+        self: &Arc<Self>,
+        peer: u64,
+        key: &Key,
+        peer_state: StreamState,
+    ) -> Result<()> {
+        let _fetch_guard = self.fetch_locks
+            [crc32fast::hash(key.path().as_bytes()) as usize % self.fetch_locks.len()]
+        .lock()
+        .await;
+        // The first write is empty. It reveals where this node's copy ends, and can detect a conflict with the peer's copy.
+        let mut chunk = Chunk::empty(peer_state.end);
         loop {
-            let name = key.clone();
-            let write = self.work(move |node| {
-                let has = node.disk.write(&name, theirs.base, &chunk)?.end.offset;
-                let next = theirs.end.offset.saturating_sub(has).min(CHUNK_MAX as u64);
-                if next > 0 {
-                    node.disk.check_capacity(&name, next)?;
+            let owned_key = key.clone();
+            let write = self.run_disk_job(move |node| {
+                let local_end = node.disk.write(&owned_key, peer_state.base, &chunk)?.end.offset;
+                let next_length = peer_state.end.offset.saturating_sub(local_end).min(CHUNK_MAX as u64);
+                if next_length > 0 {
+                    node.disk.check_capacity(&owned_key, next_length)?;
                 }
-                Ok((has, next))
+                Ok((local_end, next_length))
             });
-            let (has, next @ 1..) = write.await? else { return Ok(()) };
-            chunk = self.ask(peer, Request::read(key, has, next)).await?.chunk;
+            let (local_end, next_length @ 1..) = write.await? else { return Ok(()) };
+            chunk = self.ask(peer, Request::read(key, local_end, next_length)).await?.chunk;
             if chunk.bytes.is_empty() {
-                return Err(Error::Unavailable(format!("node {peer} no longer has {key} at byte {has}")));
+                return Err(Error::Unavailable(format!(
+                    "node {peer} no longer has {key} at byte {local_end}"
+                )));
             }
         }
     }
 
-    /// Discards this node's copy if a majority has the peer's different bytes. Copies can differ if a writer sent other bytes
-    /// after an append that reached only a minority.
-    async fn resolve_conflict(self: &Arc<Self>, key: &Key, theirs: State) -> Result<()> {
-        let agrees = |peer| async move {
-            let reply =
-                self.ask_caught_up(peer, Request::write(key, theirs.base, Chunk::empty(theirs.end))).await?;
-            match reply.state.end.offset >= theirs.end.offset {
+    /// Handles a stream whose bytes differ between this node and a peer. If a majority agrees with the peer, this node's copy is
+    /// discarded. Copies can differ if an append reached only a minority, and the writer then sent different bytes for the same
+    /// offset.
+    async fn resolve_conflict(self: &Arc<Self>, key: &Key, peer_state: StreamState) -> Result<()> {
+        // Ask each voter whether it agrees with the peer, by sending it an empty write. Such a write changes no bytes, but fails
+        // with a conflict if the voter's checksum differs from the one in `peer_state`.
+        let agrees = |voter| async move {
+            let reply = self
+                .ask_caught_up(voter, Request::write(key, peer_state.base, Chunk::empty(peer_state.end)))
+                .await?;
+            match reply.state.end.offset >= peer_state.end.offset {
                 true => Ok(()),
-                false => Err(Error::Unavailable(format!("node {peer} has a shorter copy of {key}"))),
+                false => Err(Error::Unavailable(format!("node {voter} has a shorter copy of {key}"))),
             }
         };
         let key = key.clone();
-        match self.majority(agrees).await {
-            Ok(_) => self.work(move |node| node.disk.discard_diverged(&key, theirs)).await,
-            // The conflict is not worth delaying a new node. A caught-up node tries again until one of the two copies has been
-            // discarded.
+        match self.run_until_majority(agrees).await {
+            Ok(_) => self.run_disk_job(move |node| node.disk.discard_diverged(&key, peer_state)).await,
+            // The majority does not confirm the peer's copy. A node that is still catching up ignores the conflict, so that it
+            // can finish. A caught-up node returns the error, and so tries again until one of the two copies has been discarded.
             Err(Error::Conflict(_)) if !self.disk.is_caught_up() => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,6 +1,10 @@
-//! The public handle of the session store. The store holds streams (append-only byte sequences) in scopes (groups, such as the
-//! streams of one session), on a majority of the nodes and optionally in an archive in object storage. The handle validates its
-//! input, retries operations, and reopens the store when its directory is lost.
+//! The public handle of the store in which the cluster keeps coding-agent sessions.
+//!
+//! A *stream* is an append-only byte sequence. A *scope* is a group of streams, such as those of one session. Every stream is
+//! kept on a majority of the *voters* (the nodes with a Raft vote), and optionally in an *archive* in object storage. The store
+//! is *unused* until something is first stored in it.
+//!
+//! The handle validates its input, retries operations, and reopens the store if its directory has been emptied or has failed.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -11,14 +15,17 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use tokio::task::JoinSet;
 
-use crate::answer::check_length;
+use crate::answer::check_chunk_length;
 use crate::majority::is_majority;
-use crate::node::{Node, blocking, lock};
+use crate::node::{Node, lock, run_blocking};
 use crate::wire::{Reply, Request, Verb, decode, encode};
-use crate::{ArchiveConfig, Cluster, Config, Error, Hit, Key, Pace, Result, Status, Stream, check_name};
+use crate::{
+    ArchiveConfig, Cluster, Config, Error, Key, Result, SearchHit, Status, StreamInfo, Timing, check_name,
+};
 
 #[derive(Clone)]
 pub struct Store {
+    /// This node's open instance of the store. Reopening replaces it.
     node: Arc<Mutex<Arc<Node>>>,
     closed: Arc<AtomicBool>,
 }
@@ -32,34 +39,38 @@ impl fmt::Debug for Store {
 impl Store {
     /// Opens the store without creating any file or thread. The caller ensures exclusive use of the directory.
     pub fn open(config: Config, cluster: Arc<dyn Cluster>) -> Result<Self> {
-        Self::open_paced(config, cluster, Pace::default())
+        Self::open_with_timing(config, cluster, Timing::default())
     }
 
-    pub fn open_paced(config: Config, cluster: Arc<dyn Cluster>, pace: Pace) -> Result<Self> {
+    /// Like [`Self::open`], with the given intervals and timeouts.
+    pub fn open_with_timing(config: Config, cluster: Arc<dyn Cluster>, timing: Timing) -> Result<Self> {
         config.archive.iter().try_for_each(ArchiveConfig::check)?;
-        Ok(Self { node: Arc::new(Mutex::new(Node::open(config, cluster, pace)?)), closed: Arc::default() })
+        Ok(Self { node: Arc::new(Mutex::new(Node::open(config, cluster, timing)?)), closed: Arc::default() })
     }
 
     fn node(&self) -> Arc<Node> {
         lock(&self.node).clone()
     }
 
-    /// Runs repair, compaction, indexing, archiving and eviction. Never returns; dropping it stops them.
+    /// Runs the background loops: repair, cleanup, compaction, damage checks, search indexing and archiving. It never returns.
+    /// Dropping the future stops the loops.
     pub async fn run(&self) {
         while !self.closed.load(SeqCst) {
             let node = self.node();
+            // A round is the base interval of the background loops.
             while node.cluster.is_unused() {
-                node.rest(0.25).await;
+                node.sleep_rounds(0.25).await;
             }
             let mut loops = start_loops(&node);
-            while node.work(|_| Ok(())).await.is_ok() && loops.try_join_next().is_none() {
-                node.rest(1.0).await;
+            // Wait until a loop ends or the directory fails. The empty job only checks that the directory is still usable.
+            while node.run_disk_job(|_| Ok(())).await.is_ok() && loops.try_join_next().is_none() {
+                node.sleep_rounds(1.0).await;
             }
             loops.shutdown().await;
             let store = self.clone();
-            if let Err(error) = blocking(move || store.reopen()).await {
+            if let Err(error) = run_blocking(move || store.reopen()).await {
                 tracing::error!(%error, "the store is out of service");
-                node.rest(5.0).await;
+                node.sleep_rounds(5.0).await;
             }
         }
         std::future::pending().await
@@ -67,7 +78,7 @@ impl Store {
 
     fn reopen(&self) -> Result<()> {
         let old = self.node();
-        old.end();
+        old.close();
         if !self.closed.load(SeqCst) {
             tracing::warn!("the store's directory was emptied or has failed; opening it again");
             let new = Node::open(old.config.clone(), old.cluster.clone(), old.pace)?;
@@ -76,38 +87,43 @@ impl Store {
         Ok(())
     }
 
-    /// Waits for work on files and refuses more. Only needed before the same process opens the directory again.
+    /// Waits for the file operations in progress, and makes later ones fail. This is needed only if the same process will open
+    /// the directory again.
     pub async fn close(&self) {
         self.closed.store(true, SeqCst);
         let node = self.node();
-        tokio::task::spawn_blocking(move || node.end()).await.ok();
+        tokio::task::spawn_blocking(move || node.close()).await.ok();
     }
 
     /// Handles a request that another node has sent with [`Cluster::call`].
-    pub async fn answer(&self, request: Bytes) -> Bytes {
-        let reply = async { self.node().answer(decode(&request)?).await }.boxed().await;
-        encode(&reply.unwrap_or_else(Reply::refusal))
+    pub async fn handle_request(&self, request: Bytes) -> Bytes {
+        let reply = async { self.node().handle_request(decode(&request)?).await }.boxed().await;
+        encode(&reply.unwrap_or_else(Reply::from_error))
     }
 
-    async fn attempt<T, F>(&self, operation: impl Fn(Arc<Node>) -> F) -> Result<T>
+    async fn with_retries<T, F>(&self, operation: impl Fn(Arc<Node>) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
         self.node().with_retries(|| operation(self.node())).await
     }
 
-    /// Initialises an empty store: marks the reachable voters, at least a majority, as having all data, so that they count
-    /// towards majorities. Only the node whose commit has just made [`Cluster::is_unused`] false may call this. A later call
-    /// could mark a node that has lost its disk.
-    pub async fn found(&self) -> Result<()> {
-        let request = &Request::new(Verb::Found, &Key::default());
-        let found =
-            |node: Arc<Node>| async move { node.majority(|peer| node.ask(peer, request.clone())).await };
-        self.attempt(found).boxed().await.map(drop)
+    /// Initialises an empty store. A node counts towards majorities only once it is marked as *caught up*, which means that it
+    /// has all data. This sets that mark on the reachable voters, and fails unless they are a majority.
+    ///
+    /// Only the node whose Raft commit has just made [`Cluster::is_unused`] false is allowed to call this. A later call could
+    /// wrongly mark a node as caught up after that node has lost its disk.
+    pub async fn initialize(&self) -> Result<()> {
+        let request = &Request::new(Verb::Initialize, &Key::default());
+        let mark_voters = |node: Arc<Node>| async move {
+            node.run_until_majority(|peer| node.ask(peer, request.clone())).await
+        };
+        self.with_retries(mark_voters).boxed().await.map(drop)
     }
 
-    /// Call this before voters are removed. It returns when a majority of `staying` has all data that was acknowledged until now.
-    pub async fn hand_over(&self, staying: &[u64]) -> Result<()> {
+    /// Call this before voters are removed. `staying` holds the ids of the other voters. The call succeeds once a majority of
+    /// them has all data that has been acknowledged so far.
+    pub async fn replicate_to_majority_of(&self, staying: &[u64]) -> Result<()> {
         let node = self.node();
         if node.is_unused() {
             return Ok(());
@@ -121,77 +137,83 @@ impl Store {
             return Ok(());
         }
         let causes: String =
-            replies.into_iter().filter_map(Result::err).map(|why| format!(" ({why})")).collect();
+            replies.into_iter().filter_map(Result::err).map(|error| format!(" ({error})")).collect();
         Err(Error::Unavailable(format!(
             "the remaining nodes do not have all sessions yet{causes}; try again"
         )))
     }
 
-    /// Returns the length that is now synced on a majority. If that is less than `offset`, nothing was written.
+    /// Writes `bytes` at `offset`, and returns the length of the stream that is now synced to disk on a majority. If that length
+    /// is less than `offset`, the write would have left a gap, and nothing was written.
     pub async fn append(&self, key: &Key, offset: u64, bytes: Bytes) -> Result<u64> {
         key.check()?;
-        check_length(&bytes)?;
+        check_chunk_length(&bytes)?;
         let bytes = &bytes;
-        self.attempt(|node| async move { node.append(key, offset, bytes.clone()).await }).boxed().await
+        self.with_retries(|node| async move { node.append(key, offset, bytes.clone()).await }).boxed().await
     }
 
-    /// Finds the longest copy of the stream among a majority, copies it to a majority, and returns its length.
-    pub async fn secure(&self, key: &Key) -> Result<u64> {
-        if self.is_unused(key)? { Ok(0) } else { self.append(key, 0, Bytes::new()).await }
+    /// Asks a majority for their copies of the stream, replicates the longest copy to a majority, and returns its length.
+    pub async fn replicate_longest_copy(&self, key: &Key) -> Result<u64> {
+        self.check_stream(key)?;
+        // Every append also replicates the longest copy, so an append of no bytes is enough.
+        if self.node().is_unused() { Ok(0) } else { self.append(key, 0, Bytes::new()).await }
     }
 
-    /// Reads at most `max` bytes, possibly fewer. The result is empty only at the end of the stream as a majority knows it.
+    /// Reads at most `max` bytes, possibly fewer. The result is empty only if a majority has no bytes at `offset`.
     pub async fn read(&self, key: &Key, offset: u64, max: usize) -> Result<Bytes> {
-        if self.is_unused(key)? || max == 0 {
+        self.check_stream(key)?;
+        if self.node().is_unused() || max == 0 {
             return Ok(Bytes::new());
         }
-        self.attempt(|node| async move { node.read(key, offset, max as u64).await }).boxed().await
+        self.with_retries(|node| async move { node.read(key, offset, max as u64).await }).boxed().await
     }
 
-    fn is_unused(&self, key: &Key) -> Result<bool> {
+    /// Fails if the key is invalid, or if this node knows that the stream was deleted.
+    fn check_stream(&self, key: &Key) -> Result<()> {
         key.check()?;
-        let node = self.node();
-        node.disk.state(key).map(|_| node.is_unused())
+        self.node().disk.state(key).map(drop)
     }
 
-    /// The streams of a scope, sorted by epoch and file. Empty streams are not listed.
-    pub async fn list(&self, scope: &str) -> Result<Vec<Stream>> {
+    /// Lists the streams of a scope, sorted by key. Empty streams are not listed.
+    pub async fn list(&self, scope: &str) -> Result<Vec<StreamInfo>> {
         check_name(scope)?;
-        self.gather(Verb::List, &Key::of_scope(scope)).await
+        self.merge_listings(Verb::List, &Key::of_scope(scope)).await
     }
 
     pub async fn scopes(&self) -> Result<Vec<String>> {
-        let scopes = self.gather(Verb::Scopes, &Key::default()).await?;
+        let scopes = self.merge_listings(Verb::Scopes, &Key::default()).await?;
         Ok(scopes.into_iter().map(|stream| stream.key.scope).collect())
     }
 
-    async fn gather(&self, verb: Verb, first: &Key) -> Result<Vec<Stream>> {
-        self.attempt(|node| async move { node.gather(verb, first).await }).boxed().await
+    /// Requests the listing `verb` from a majority, starting at `first_key`, and merges the replies.
+    async fn merge_listings(&self, verb: Verb, first_key: &Key) -> Result<Vec<StreamInfo>> {
+        self.with_retries(|node| async move { node.list_from_majority(verb, first_key).await }).boxed().await
     }
 
     /// Deletes a scope by recording a tombstone on a majority. Files, search indexes and the archive are cleaned up later.
-    pub async fn delete(&self, scope: &str) -> Result<()> {
+    pub async fn delete_scope(&self, scope: &str) -> Result<()> {
         check_name(scope)?;
         self.set_tombstone(&Key::of_scope(scope)).await
     }
 
-    /// Like [`Self::delete`], for one stream.
-    pub async fn discard(&self, key: &Key) -> Result<()> {
+    /// Like [`Self::delete_scope`], for one stream.
+    pub async fn delete_stream(&self, key: &Key) -> Result<()> {
         key.check()?;
         self.set_tombstone(key).await
     }
 
     async fn set_tombstone(&self, key: &Key) -> Result<()> {
-        self.attempt(|node| async move { node.delete(key).await }).boxed().await
+        self.with_retries(|node| async move { node.delete(key).await }).boxed().await
     }
 
-    /// The scopes whose journals (transcripts) have all `words` in one line, in no particular order.
-    pub async fn search(&self, words: &str, limit: usize) -> Result<Vec<Hit>> {
-        self.attempt(|node| async move { node.search(words, limit).await }).boxed().await
+    /// Finds the scopes whose recorded conversation has a line that contains all `words`. The hits are in no particular order.
+    pub async fn search(&self, words: &str, limit: usize) -> Result<Vec<SearchHit>> {
+        self.with_retries(|node| async move { node.search(words, limit).await }).boxed().await
     }
 
     /// Whether this node knows that the scope was deleted.
     pub fn is_deleted(&self, scope: &str) -> bool {
+        // `state` fails only for a deleted scope or stream.
         self.node().disk.state(&Key::of_scope(scope)).is_err()
     }
 
@@ -209,26 +231,27 @@ impl Store {
         let archive_error = node.archive.as_ref().and_then(|archive| archive.error());
         let catalog = node.disk.catalog();
         Status {
-            whole: catalog.whole || unused,
-            bytes: catalog.bytes,
+            is_caught_up: catalog.is_caught_up || unused,
+            bytes: catalog.total_file_bytes,
             bytes_max: node.config.bytes_max,
-            unarchived_bytes: if node.archive.is_some() { catalog.unarchived } else { 0 },
+            unarchived_bytes: if node.archive.is_some() { catalog.unarchived_bytes } else { 0 },
             archive_error,
         }
     }
 }
 
-type Start = fn(&Arc<Node>) -> BoxFuture<'_, ()>;
+/// A function that creates the future of one background loop.
+type StartLoop = fn(&Arc<Node>) -> BoxFuture<'_, ()>;
 
 fn start_loops(node: &Arc<Node>) -> JoinSet<()> {
     let mut loops = JoinSet::new();
-    let starts: [Start; 6] = [
+    let starts: [StartLoop; 6] = [
         |node| node.repair().boxed(),
-        |node| node.sweep().boxed(),
+        |node| node.remove_unneeded_files().boxed(),
         |node| node.compact_and_repair().boxed(),
-        |node| node.scrub().boxed(),
-        |node| node.index().boxed(),
-        |node| node.keep_archive().boxed(),
+        |node| node.scan_for_damage().boxed(),
+        |node| node.maintain_search_index().boxed(),
+        |node| node.maintain_archive().boxed(),
     ];
     for start in starts {
         let node = node.clone();

@@ -1,5 +1,8 @@
-//! The session store's node-to-node messages: one version byte, then a protobuf message. They are about streams (append-only byte
-//! sequences) and scopes (groups of streams, such as those of one session). The archive is the store's copy in object storage.
+//! The node-to-node messages of the session store, in which the nodes keep the conversations and files of coding-agent sessions.
+//! A message is one version byte followed by a protobuf message.
+//!
+//! The store holds *streams*, which are append-only byte sequences. A *scope* is a group of streams, such as those of one
+//! session. A [`Key`] names a stream or a scope. The *archive* is a copy of the streams in object storage.
 
 use bytes::Bytes;
 use prost::Message;
@@ -8,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::{Error, Key, MESSAGE_MAX, Result};
 
 const VERSION: u8 = 1;
-/// The most entries in one reply. Each has less than 400 bytes.
-pub(crate) const PAGE: usize = 1000;
+/// The most entries in one reply. An entry takes less than 400 bytes, so a full page stays below [`MESSAGE_MAX`].
+pub(crate) const PAGE_ENTRIES_MAX: usize = 1000;
 
-/// A position in a stream with the CRC-32 of everything before it. Copies are compared by these, since the CRC is the same
-/// however the bytes were split (rule S5 in docs/protocol.md).
+/// An offset in a stream, with the CRC-32 (`sum`) of all bytes before that offset. Nodes compare their copies of a stream by
+/// comparing points, since the CRC does not depend on how the bytes were split into chunks (rule S5 in docs/protocol.md).
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub(crate) struct Point {
     #[prost(uint64, tag = "1")]
@@ -22,6 +25,7 @@ pub(crate) struct Point {
 }
 
 impl Point {
+    /// The point that is reached by appending `bytes` at this point.
     pub(crate) fn after(self, bytes: &[u8]) -> Self {
         let mut hasher = crc32fast::Hasher::new_with_initial(self.sum);
         hasher.update(bytes);
@@ -29,6 +33,7 @@ impl Point {
     }
 }
 
+/// Consecutive bytes of a stream.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Chunk {
     #[prost(message, required, tag = "1")]
@@ -50,7 +55,7 @@ impl Chunk {
         self.start.offset.saturating_add(self.bytes.len() as u64)
     }
 
-    /// At most `max` bytes of what it has from `offset` on.
+    /// The part of this chunk that begins at the stream offset `offset`, limited to `max` bytes.
     pub(crate) fn part(&self, offset: u64, max: u64) -> Self {
         let length = self.bytes.len() as u64;
         let from = offset.saturating_sub(self.start.offset).min(length);
@@ -59,15 +64,16 @@ impl Chunk {
     }
 }
 
-/// What one node has of a stream.
+/// The state of one node's copy of a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
-pub(crate) struct State {
-    /// The node's file begins here. Earlier bytes are in the archive.
+pub(crate) struct StreamState {
+    /// The node keeps its copy in one file, which begins at this point of the stream. Earlier bytes are in the archive.
     #[prost(message, required, tag = "1")]
     pub base: Point,
     #[prost(message, required, tag = "2")]
     pub end: Point,
-    /// The archived length, as the leader reports it. Nothing is dropped on this report alone.
+    /// How many of the stream's bytes are in the archive, according to the leader. A node does not delete its own copy merely
+    /// because of this number.
     #[prost(uint64, tag = "3")]
     pub archived: u64,
     /// The size of the node's file, in bytes.
@@ -80,53 +86,58 @@ pub(crate) struct State {
     pub deleted: bool,
 }
 
-impl State {
-    pub(crate) fn holds(&self, offset: u64) -> bool {
+impl StreamState {
+    pub(crate) fn has_byte_at(&self, offset: u64) -> bool {
         (self.base.offset..self.end.offset).contains(&offset)
     }
 
     /// How many of the stream's bytes the node has on its own disk.
-    pub(crate) fn held(&self) -> u64 {
+    pub(crate) fn local_length(&self) -> u64 {
         self.end.offset.saturating_sub(self.base.offset)
     }
 }
 
+/// One item in a list of streams or scopes.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Entry {
     #[prost(message, required, tag = "1")]
     pub key: Key,
     #[prost(message, required, tag = "2")]
-    pub state: State,
+    pub state: StreamState,
 }
 
-/// A position in a node's list of changes. The changes are renumbered whenever the node opens its store, and `life` is a random
-/// id of that opening.
+/// A position in a node's numbered list of changes to its streams.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Cursor {
+    /// A random id that the node picks whenever it opens its store. The changes are renumbered at that time, so `change_number`
+    /// is valid only together with this id.
     #[prost(fixed64, tag = "1")]
-    pub life: u64,
+    pub instance_id: u64,
     #[prost(uint64, tag = "2")]
-    pub change: u64,
+    pub change_number: u64,
 }
 
+/// What a request asks the node to do. The names in backticks are fields of [`Request`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Verb {
     /// Return the state of `key`.
     GetState = 0,
-    /// Append `chunk` if it leaves no gap, and sync. Bytes before `base` may be left to the archive.
+    /// Append `chunk` if that leaves no gap, and sync to disk. The archive has all bytes before `base`, so a node whose copy ends
+    /// before `base` skips ahead to it.
     Write = 1,
-    /// Return at most `max` bytes from `offset`; none if the node has no intact ones.
+    /// Return at most `max` bytes from `offset`. The result is empty if the node lacks those bytes or they are damaged.
     Read = 2,
-    /// List the streams that follow `key` in its scope.
+    /// List the streams in the scope of `key` that sort after `key`.
     List = 3,
-    /// List the scopes that follow the scope of `key`.
+    /// List the scopes that sort after the scope of `key`.
     Scopes = 4,
     Delete = 5,
     /// List the streams that changed after `cursor`.
     Changes = 6,
-    /// Initialise an empty store: nothing was ever stored, so the node has all data.
-    Found = 7,
-    /// Fetch now what the other voters have.
+    /// Mark the node as caught up (see [`Reply::is_caught_up`]). This is sent only when the store is first used, so there is no
+    /// data that the node could be missing.
+    Initialize = 7,
+    /// Immediately fetch any missing data from the other voting nodes.
     CatchUp = 8,
 }
 
@@ -164,32 +175,34 @@ impl Request {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Reply {
+    /// 0 on success. [`Reply::from_error`] lists the other codes.
     #[prost(uint32, tag = "1")]
-    pub error: u32,
+    pub error_code: u32,
     #[prost(string, tag = "2")]
-    pub why: String,
+    pub error_message: String,
     /// Whether the node has caught up with all acknowledged data, so that its reply counts towards a majority.
     #[prost(bool, tag = "3")]
-    pub whole: bool,
+    pub is_caught_up: bool,
     #[prost(message, required, tag = "4")]
-    pub state: State,
+    pub state: StreamState,
     #[prost(message, required, tag = "5")]
     pub chunk: Chunk,
-    /// A full page says that more may follow.
+    /// If there are [`PAGE_ENTRIES_MAX`] entries, the list might continue on another page.
     #[prost(message, repeated, tag = "6")]
     pub entries: Vec<Entry>,
     #[prost(message, required, tag = "7")]
     pub cursor: Cursor,
     /// Whether the node is the Raft leader.
     #[prost(bool, tag = "8")]
-    pub leads: bool,
+    pub is_leader: bool,
     #[prost(string, optional, tag = "9")]
+    /// The replying node's current problem in using the archive, if any. It does not mean that this request failed.
     pub archive_error: Option<String>,
 }
 
 impl Reply {
-    pub(crate) fn refusal(error: Error) -> Self {
-        let (error, why) = match error {
+    pub(crate) fn from_error(error: Error) -> Self {
+        let (error_code, why) = match error {
             Error::Invalid(why) => (1, why),
             Error::Conflict(why) => (2, why),
             Error::Deleted => (3, String::new()),
@@ -197,12 +210,12 @@ impl Reply {
             Error::Io(why) => (5, why),
             Error::Unavailable(why) => (6, why),
         };
-        Self { error, why, ..Self::default() }
+        Self { error_code, error_message: why, ..Self::default() }
     }
 
     /// Turns a reply from `node` that carries an error or an invalid key into an `Err`.
-    pub(crate) fn checked(self, node: u64) -> Result<Self> {
-        let kind = match self.error {
+    pub(crate) fn into_result(self, node: u64) -> Result<Self> {
+        let make_error = match self.error_code {
             0 => {
                 self.entries.iter().try_for_each(|entry| entry.key.check_stream_or_scope())?;
                 return Ok(self);
@@ -214,7 +227,7 @@ impl Reply {
             5 => Error::Io,
             _ => Error::Unavailable,
         };
-        Err(kind(format!("node {node}: {}", self.why)))
+        Err(make_error(format!("node {node}: {}", self.error_message)))
     }
 }
 
@@ -228,11 +241,14 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
 
 pub(crate) fn decode<M: Message + Default>(bytes: &Bytes) -> Result<M> {
     if bytes.first() != Some(&VERSION) || bytes.len() > MESSAGE_MAX {
-        return Err(not_understood());
+        return Err(not_understood_error());
     }
-    M::decode(bytes.slice(1..)).map_err(|_| not_understood())
+    M::decode(bytes.slice(1..)).map_err(|_| not_understood_error())
 }
 
-pub(crate) fn not_understood() -> Error {
-    Error::Unavailable("a message of the store was not understood; run the same version on all nodes".into())
+pub(crate) fn not_understood_error() -> Error {
+    Error::Unavailable(
+        "a session store message from another node was not understood; run the same version on all nodes"
+            .into(),
+    )
 }

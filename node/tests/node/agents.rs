@@ -1,6 +1,6 @@
-//! Tests a node's side of the agent protocol with a fake agent. The agent sends a hello and gets a welcome; then it receives orders to
-//! start and stop runners, reports their state, and renews its lease, which the node answers with grants. A host epoch lasts until the
-//! cluster "fences" the host, that is, gives it up as silent. Numbers such as P3 name rules in docs/protocol.md.
+//! Tests a node's side of the agent protocol with a fake agent. The agent sends a hello and gets a welcome; then it receives
+//! orders to start and stop runners, reports their state, and renews its lease, which the node answers with grants. A host epoch
+//! lasts until the cluster "fences" the host, that is, gives it up as silent. Numbers such as P3 name rules in docs/protocol.md.
 
 use stratavore_certs::{KeyPair, PublicKey};
 use stratavore_proto::v1::{self, agent_message, node_message};
@@ -58,7 +58,7 @@ async fn a_launch_reaches_the_agent_and_its_reports_reach_the_api() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_launches_arrive_each_once_and_in_order_of_index() {
+async fn concurrent_launches_arrive_exactly_once_and_in_index_order() {
     let node = Node::start().await;
     let host = Host::join(&node, "h1").await;
     let mut agent = host.connect(&node).await;
@@ -73,13 +73,13 @@ async fn many_launches_arrive_each_once_and_in_order_of_index() {
     let (mut seen, mut index) = (std::collections::BTreeSet::new(), 0);
     while seen.len() < 40 {
         let desired = agent.orders().await;
-        let at = desired.index.unwrap().index;
-        assert!(at >= index);
-        index = at;
-        for line in desired.runners.iter().filter(|_| !desired.full) {
-            assert!(line.epoch.unwrap().index <= at);
-            assert!(line.start.is_some());
-            assert!(seen.insert(line.runner.clone()), "{} came twice", line.runner);
+        let new_index = desired.index.unwrap().index;
+        assert!(new_index >= index);
+        index = new_index;
+        for order in desired.runners.iter().filter(|_| !desired.full) {
+            assert!(order.epoch.unwrap().index <= new_index);
+            assert!(order.start.is_some());
+            assert!(seen.insert(order.runner.clone()), "{} came twice", order.runner);
         }
     }
     for launch in launches {
@@ -88,7 +88,7 @@ async fn many_launches_arrive_each_once_and_in_order_of_index() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_connection_brings_the_full_set_and_replaces_the_old_one() {
+async fn a_new_connection_gets_all_orders_and_replaces_the_old_one() {
     let node = Node::start().await;
     let host = Host::join(&node, "h1").await;
     let mut old = host.connect(&node).await;
@@ -97,7 +97,7 @@ async fn a_new_connection_brings_the_full_set_and_replaces_the_old_one() {
     let id = client.launch("demo", 1).await.runners[0].id.clone();
     let order = old.order(&id, v1::Want::Run).await;
 
-    // The agent crashed before it could begin: the start order comes again.
+    // The agent crashed before it could start the runner, so the start order is sent again.
     let mut new = host.connect(&node).await;
     let desired = new.welcome.clone().unwrap().desired.unwrap();
     assert_eq!((desired.runners[0].runner.as_str(), desired.runners[0].epoch), (id.as_str(), order.epoch));
@@ -131,7 +131,7 @@ async fn a_new_connection_brings_the_full_set_and_replaces_the_old_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn renewals_are_granted_as_they_were_sent_and_wrong_ones_are_not() {
+async fn a_grant_echoes_its_renewal_and_invalid_renewals_are_refused() {
     let node = Node::start().await;
     let host = Host::join(&node, "h1").await;
     let mut agent = host.connect(&node).await;
@@ -139,7 +139,7 @@ async fn renewals_are_granted_as_they_were_sent_and_wrong_ones_are_not() {
     agent.send_message(agent_message::Message::Renewal(renewal.clone())).await;
     let granted = agent.wait_for(grant).await;
     assert_eq!(granted.renewal, Some(renewal.clone()));
-    assert!(granted.unbounded, "the only host of a cluster (P13)");
+    assert!(granted.unbounded, "a cluster's only host has an unbounded lease (P13)");
 
     Host::join(&node, "h2").await;
     agent.send_message(agent_message::Message::Renewal(renewal.clone())).await;
@@ -181,7 +181,10 @@ async fn a_silent_host_becomes_unreachable_and_returns_with_a_renewal() {
         listed.hosts[0].state()
     };
     assert_eq!(state().await, v1::HostState::Ready);
-    eventually("the loss", || async { (state().await == v1::HostState::Unreachable).then_some(()) }).await;
+    eventually("the host's change to unreachable", || async {
+        (state().await == v1::HostState::Unreachable).then_some(())
+    })
+    .await;
     let renewal = agent.renewal();
     agent.send_message(agent_message::Message::Renewal(renewal)).await;
     agent.wait_for(grant).await;

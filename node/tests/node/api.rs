@@ -7,7 +7,7 @@ use crate::client::{Client, launch, reason, request_id};
 use crate::harness::{Node, with_timeout};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_answers_status_and_leads() {
+async fn a_new_cluster_reports_its_only_node_as_leader() {
     let node = Node::start().await;
     let status = Client::admin(&node).await.status().await;
     assert!(status.quorum);
@@ -116,7 +116,7 @@ fn with_spec(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn over_quota_waits_with_the_reason_or_is_refused() {
+async fn a_launch_over_quota_is_queued_with_a_reason_or_refused() {
     let node = Node::start().await;
     let mut client = Client::admin(&node).await;
     client.project("demo").await;
@@ -163,7 +163,7 @@ async fn lists_come_in_pages_and_miss_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_begins_with_the_state_and_goes_on_with_changes() {
+async fn a_watch_sends_a_snapshot_and_then_changes() {
     let node = Node::start().await;
     let mut client = Client::admin(&node).await;
     client.project("demo").await;

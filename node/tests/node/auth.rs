@@ -1,4 +1,5 @@
-//! Tests admission: a registered certificate is required, hosts are refused on the API port, and removed keys are refused everywhere.
+//! Tests admission: a registered certificate is required, hosts are refused on the API port, and removed keys are refused
+//! everywhere.
 
 use prost::Message;
 use stratavore_certs::{Ca, Credentials, Identity, KeyPair, Role, Validity, tls};
@@ -10,8 +11,8 @@ use crate::client::{self, Client, joined, reason};
 use crate::fake_agent::Host;
 use crate::harness::{Node, with_timeout};
 
-/// Calls a method with an empty message and reads only the response headers, since streams may never end. An unauthenticated caller is
-/// refused before any handler.
+/// Calls a method with an empty message and reads only the response headers, since streams may never end. An unauthenticated
+/// caller is refused before any handler.
 async fn call(channel: &Channel, path: &str) -> Result<(), tonic::Status> {
     let mut grpc = tonic::client::Grpc::new(channel.clone());
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(format!("{error:?}")))?;
@@ -39,8 +40,8 @@ async fn a_user_reaches_every_method_of_the_api_and_no_other() {
     let channel = client::channel(node.at.grpc, tls::grpc_client(&node.admin()).unwrap()).await.unwrap();
     for path in methods() {
         let result = with_timeout(&path, call(&channel, &path)).await;
-        let of_nodes = path.contains("PeerService") || path.ends_with("/HandOver");
-        if of_nodes {
+        let nodes_only = path.contains("PeerService") || path.ends_with("/HandOver");
+        if nodes_only {
             assert_eq!(result.unwrap_err().code(), Code::PermissionDenied, "{path}");
         } else if path.contains("JoinService") {
             assert_eq!(result.unwrap_err().code(), Code::Unimplemented, "{path}");
@@ -97,7 +98,7 @@ async fn a_client_with_credentials_from_another_ca_cannot_connect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_person_joins_and_has_a_name() {
+async fn a_second_user_joins_and_acts_under_their_own_name() {
     let node = Node::start().await;
     let (response, credentials) = joined(&node, Role::User, "alice").await;
     assert_eq!(response.id, "alice");
@@ -109,11 +110,11 @@ async fn a_second_person_joins_and_has_a_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_certificate_nobody_gets_in() {
+async fn a_client_without_a_certificate_is_refused() {
     let node = Node::start().await;
     let admin = node.admin();
     for at in [node.at.grpc, node.at.raft] {
-        let config = tls::join_client(admin.pin().unwrap(), admin.cluster()).unwrap();
+        let config = tls::join_client_config(admin.pin().unwrap(), admin.cluster()).unwrap();
         match client::channel(at, config).await {
             Err(_) => {}
             // In TLS 1.3 the refusal may come with the first read.
@@ -141,8 +142,8 @@ async fn a_user_can_renew_a_certificate_only_for_the_same_key() {
     let key = KeyPair::from_pkcs8_der(aged.key().pkcs8_der()).unwrap();
     let renewed = Credentials::new(&answer.ca_der, &answer.certificate_der, key).unwrap();
     assert_eq!(renewed.identity(), admin.identity());
-    let until = |credentials: &Credentials| credentials.validity().unwrap().not_after_unix_s;
-    assert!(until(&renewed) > until(&aged) + 200 * 86_400);
+    let expiry = |credentials: &Credentials| credentials.validity().unwrap().not_after_unix_s;
+    assert!(expiry(&renewed) > expiry(&aged) + 200 * 86_400);
     assert_eq!(Client::with(&node, &renewed).await.status().await.whoami, "user/admin");
     let other = renew(KeyPair::generate().unwrap().csr_der().unwrap()).await.unwrap_err();
     assert_eq!((other.code(), reason(&other).as_str()), (Code::InvalidArgument, "bad_argument"));
@@ -153,15 +154,15 @@ async fn a_user_can_renew_a_certificate_only_for_the_same_key() {
 }
 
 /// Returns credentials for the same key, with a certificate issued nine months ago.
-fn aged(node: &Node, of: &Credentials) -> Credentials {
+fn aged(node: &Node, original: &Credentials) -> Credentials {
     let (cert, key) = node.raft().read(|state| {
         let cluster = state.cluster().unwrap();
         (cluster.ca_cert_der.clone(), cluster.ca_key_der.clone())
     });
     let ca = Ca::from_parts(&cert, key.reveal()).unwrap();
-    let then = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
-    let validity = Validity::for_identity(of.identity(), then - 270 * 86_400);
-    let certificate = ca.issue(&of.key().public(), of.identity(), &[], validity).unwrap();
-    let key = KeyPair::from_pkcs8_der(of.key().pkcs8_der()).unwrap();
+    let now_s = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
+    let validity = Validity::for_identity(original.identity(), now_s - 270 * 86_400);
+    let certificate = ca.issue(&original.key().public(), original.identity(), &[], validity).unwrap();
+    let key = KeyPair::from_pkcs8_der(original.key().pkcs8_der()).unwrap();
     Credentials::new(&cert, &certificate, key).unwrap()
 }

@@ -43,7 +43,7 @@ async fn garbage_datagrams_do_no_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn broken_frames_end_the_connection_and_nothing_else() {
+async fn malformed_frames_close_only_their_connection() {
     let node = Node::start().await;
     let host = Host::join(&node, "h1").await;
     let oversized = {

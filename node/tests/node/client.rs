@@ -174,7 +174,7 @@ pub(crate) async fn join(
     token: &JoinToken,
     request: v1::JoinRequest,
 ) -> Result<v1::JoinResponse, Status> {
-    let config = tls::join_client(token.pin(), token.cluster_prefix()).unwrap();
+    let config = tls::join_client_config(token.pin(), token.cluster_prefix()).unwrap();
     let channel =
         channel(node.at.join, config).await.map_err(|error| Status::unavailable(format!("{error:?}")))?;
     JoinServiceClient::new(channel).join(request).await.map(tonic::Response::into_inner)

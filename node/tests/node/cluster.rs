@@ -40,7 +40,7 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.is_running())
     }
 
-    /// A client of the admin that talks to node `index` only.
+    /// An admin client that talks to node `index` only.
     pub(crate) async fn client(&self, index: usize) -> Client {
         Client::with(&self.nodes[index], &self.nodes[0].admin()).await
     }
@@ -61,7 +61,7 @@ impl Cluster {
         .await
     }
 
-    /// A running node that does not lead.
+    /// A running node that is not the leader.
     pub(crate) async fn follower(&self) -> usize {
         let leader = self.leader().await;
         self.nodes.iter().position(|node| node.is_running()).filter(|index| *index != leader).unwrap_or_else(
@@ -75,10 +75,10 @@ impl Cluster {
     /// Waits until every running node knows exactly these voters.
     pub(crate) async fn await_voters(&self, ids: &[u64]) {
         let wanted: BTreeSet<NodeId> = ids.iter().map(|id| NodeId(*id)).collect();
-        eventually("the voters", || async {
+        eventually("agreement on the voters", || async {
             let agree = self.running().all(|node| {
                 let view = node.raft().membership();
-                !view.joint && view.voters().collect::<BTreeSet<_>>() == wanted
+                !view.is_joint && view.voters().collect::<BTreeSet<_>>() == wanted
             });
             agree.then_some(())
         })

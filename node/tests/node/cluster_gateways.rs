@@ -1,7 +1,7 @@
-//! Tests that orders, reports, lease renewals and terminal streams are routed correctly whichever node an agent is connected to. That node
-//! is the agent's gateway, and it relays each renewal to the leader, which answers with a grant. A renewal's `b0_ns` is the agent's clock
-//! when it was sent. A host epoch lasts until the cluster gives the host up ("fences" it). Prefixes such as `p6_` name rules in
-//! docs/protocol.md.
+//! Tests that orders, reports, lease renewals and terminal streams are routed correctly whichever node an agent is connected to.
+//! That node is the agent's gateway, and it relays each renewal to the leader, which answers with a grant. A renewal's `b0_ns` is
+//! the agent's clock when it was sent. A host epoch lasts until the cluster gives the host up ("fences" it). Prefixes such as
+//! `p6_` name rules in docs/protocol.md.
 
 use stratavore_proto::v1::{self, agent_message, attach_response, host_stream_reply, node_message};
 use tokio::sync::mpsc;
@@ -70,17 +70,17 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p8_the_original_is_not_given_the_orders_of_a_copy_at_another_node() {
+async fn p8_a_host_does_not_get_the_orders_of_its_clone_at_another_node() {
     let mut fixture = Fixture::new().await;
     let hello = v1::Hello { boot_id: "of-the-copy".into(), ..fixture.host.hello() };
     let copy = fixture.host.connect_as(&fixture.cluster.nodes[(fixture.gateway + 1) % 3], hello).await;
     assert_eq!(copy.welcome.clone().unwrap().desired.unwrap().runners[0].want(), v1::Want::Gone);
-    // The "copy" is a clone of the host's machine. Once the original's gateway has answered a later request, it has applied the copy's
-    // hello.
+    // The "copy" is a clone of the host's machine. Once the original's gateway has answered a later request, it has applied the
+    // copy's hello.
     fixture.cluster.client(fixture.gateway).await.project("later").await;
     let refusal = |message| match message {
         node_message::Message::Desired(desired) => {
-            assert!(desired.runners.iter().all(|line| line.want() == v1::Want::Run), "{desired:?}");
+            assert!(desired.runners.iter().all(|order| order.want() == v1::Want::Run), "{desired:?}");
             None
         }
         node_message::Message::Refused(refused) => Some(refused),
@@ -93,7 +93,7 @@ async fn p8_the_original_is_not_given_the_orders_of_a_copy_at_another_node() {
             return;
         }
     }
-    panic!("the original is not told that its host epoch is over");
+    panic!("the original host's renewals were never refused, although its host epoch has ended");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,9 +102,9 @@ async fn p6_a_follower_relays_renewals_and_the_grant_echoes_them_exactly() {
     let sent = v1::Renewal { b0_ns: 77, ..fixture.agent.renewal() };
     let granted = renewed(&mut fixture.agent, 77).await;
     let renewal = granted.renewal.unwrap();
-    assert_eq!((renewal.b0_ns - sent.b0_ns) % ATTEMPT_NS, 0, "one that was sent");
+    assert_eq!((renewal.b0_ns - sent.b0_ns) % ATTEMPT_NS, 0, "the grant echoes a renewal that was sent");
     assert_eq!(renewal, v1::Renewal { b0_ns: renewal.b0_ns, ..sent });
-    assert!(granted.unbounded, "the only host (P13)");
+    assert!(granted.unbounded, "a cluster's only host has an unbounded lease (P13)");
     let welcome = fixture.agent.welcome.clone().unwrap();
     assert_eq!((welcome.nodes.len(), welcome.trusted.len()), (3, 3));
     // The leader refuses an unknown host epoch, and the gateway relays that refusal too.
@@ -140,7 +140,7 @@ async fn p5_a_leader_without_its_quorum_grants_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p16_after_a_jump_of_the_state_the_gateway_sends_the_full_set() {
+async fn p16_after_its_state_is_rebuilt_the_gateway_resends_all_orders() {
     let mut fixture = Fixture::new().await;
     let full = |message| match message {
         node_message::Message::Desired(desired) if desired.full => Some(desired),
@@ -162,7 +162,7 @@ async fn a_leader_change_breaks_no_agent_connection() {
     let granted = renewed(&mut fixture.agent, 10_000).await;
     assert!(granted.renewal.unwrap().b0_ns >= 10_000);
     assert!(fixture.agent.quic.close_reason().is_none());
-    // Reports go on over the same connection.
+    // Reports continue over the same connection.
     fixture.agent.report(vec![observation(&fixture.order, 2, v1::RunnerState::Running)]).await;
     assert_eq!(fixture.agent.acknowledged().await[0].rev, 2);
 }
@@ -226,7 +226,7 @@ async fn a_terminal_is_reached_through_any_node() {
 
 /// The host's first agent was killed, so nothing closes its connection, which looks alive for a long time.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_has_come_back_through_another_node_is_asked_there() {
+async fn terminal_requests_follow_a_host_that_reconnects_to_another_node() {
     let fixture = Fixture::new().await;
     let runner = fixture.order.runner.clone();
     let mut client = fixture.cluster.client(fixture.gateway).await;
@@ -244,11 +244,11 @@ async fn a_host_that_has_come_back_through_another_node_is_asked_there() {
 
     let other = &fixture.cluster.nodes[(fixture.gateway + 1) % 3];
     let runners = vec![observation(&fixture.order, 2, v1::RunnerState::Running)];
-    let back = fixture.host.connect_as(other, v1::Hello { runners, ..fixture.host.hello() }).await;
+    let reconnected = fixture.host.connect_as(other, v1::Hello { runners, ..fixture.host.hello() }).await;
     let status_error = with_timeout("the viewer's news", down.message()).await.unwrap_err();
     assert_eq!(status_error.code(), tonic::Code::Unavailable, "{status_error}");
 
-    let alive = back.quic.clone();
+    let alive = reconnected.quic.clone();
     let host = tokio::spawn(async move {
         let screen = v1::GetScreenResponse { title: "here".into(), ..Default::default() };
         HostStream::accept(&alive).await.reply(host_stream_reply::Reply::Screen(screen)).await;
@@ -271,22 +271,22 @@ async fn a_user_may_not_call_the_peer_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p17_a_gateway_without_quorum_pushes_nothing_and_advises_to_leave() {
+async fn p17_a_gateway_without_quorum_pushes_nothing_and_sends_go_away() {
     let mut fixture = Fixture::new().await;
     for index in 0..3 {
         if index != fixture.gateway {
             fixture.cluster.nodes[index].halt().await;
         }
     }
-    let advice = fixture
+    let go_away = fixture
         .agent
         .wait_for(|message| match message {
             node_message::Message::GoAway(go_away) => Some(go_away),
             _ => None,
         })
         .await;
-    assert_eq!(advice.code, "no_leader");
-    assert!(fixture.agent.quic.close_reason().is_none(), "connections stay");
+    assert_eq!(go_away.code, "no_leader");
+    assert!(fixture.agent.quic.close_reason().is_none(), "the gateway keeps the connection open");
     let mut client = fixture.cluster.client(fixture.gateway).await;
     let screen = v1::GetScreenRequest { runner: fixture.order.runner.clone() };
     client.terminal.get_screen(screen).await.unwrap_err();
@@ -305,9 +305,9 @@ async fn p18_a_removed_host_is_cut_off_wherever_it_is_connected() {
         })
         .await;
     assert!(!removed.reason.is_empty());
-    eventually("the refusal everywhere", || async {
+    eventually("the refusal of the host by every node", || async {
         for node in fixture.cluster.running() {
-            // The handshake may succeed on this side before the verdict arrives.
+            // The handshake may succeed on this side before the node's refusal arrives.
             if let Ok(quic) = fixture.host.quic(node.at.quic).await
                 && tokio::time::timeout(std::time::Duration::from_secs(5), quic.closed()).await.is_err()
             {

@@ -1,7 +1,7 @@
-//! Tests what the cluster does when a host stops renewing its lease. A `stop` runner ends itself after its "hold" without contact. After
-//! that time the cluster "fences" the host: it ends the host epoch (the host's current admission), treats the `stop` runners as dead
-//! ("covered") and starts them elsewhere. A kept runner is only marked lost. A lease is "bounded" once the agent has confirmed that its
-//! runners have deadlines. Numbers such as P7 name rules in docs/protocol.md.
+//! Tests what the cluster does when a host stops renewing its lease. A `stop` runner ends itself after its "hold" without
+//! contact. After that time the cluster "fences" the host: it ends the host epoch (the host's current admission), treats the
+//! `stop` runners as dead ("covered") and starts them elsewhere. A kept runner is only marked lost. A lease is "bounded" once the
+//! agent has confirmed that its runners have deadlines. Numbers such as P7 name rules in docs/protocol.md.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -28,7 +28,8 @@ fn short_leases(config: &mut stratavore_node::config::Config) {
     config.lease.hold_max_ms = 20_000;
 }
 
-/// A fake agent that renews its lease in the background until `fall_silent`. Its renewals confirm that its runners have deadlines.
+/// A fake agent that renews its lease in the background until `fall_silent`. Its renewals confirm that its runners have
+/// deadlines.
 struct Renewing {
     agent: Agent,
     sender: mpsc::Sender<agent_message::Message>,
@@ -37,7 +38,8 @@ struct Renewing {
 
 impl Renewing {
     async fn of(mut agent: Agent) -> Self {
-        // The renewer owns the control stream now; a stream with nothing written to it is invisible to the peer.
+        // The renewal task takes the control stream. The agent gets a placeholder, which the node never sees as nothing is
+        // written.
         let (unused, _) = agent.quic.open_bi().await.unwrap();
         let mut control = std::mem::replace(&mut agent.send, unused);
         let (renewal, phase) = (agent.renewal(), agent.phase.clone());
@@ -46,8 +48,8 @@ impl Renewing {
             for n in 0.. {
                 let bounded_phase = phase.load(Ordering::SeqCst);
                 let renewal = v1::Renewal { b0_ns: 1_000 + n, bounded_phase, ..renewal.clone() };
-                let pause = tokio::time::timeout(Duration::from_millis(100), outgoing.recv()).await;
-                let message = match pause {
+                let received = tokio::time::timeout(Duration::from_millis(100), outgoing.recv()).await;
+                let message = match received {
                     Ok(Some(message)) => message,
                     Ok(None) => return,
                     Err(_) => agent_message::Message::Renewal(renewal),
@@ -120,16 +122,17 @@ async fn p7_p8_a_silent_host_is_fenced_after_its_hold_and_its_stop_runner_placed
     assert_eq!((start.keep, start.hold_ms), (false, HOLD_MS));
     first.report(observation(&order, 1, v1::RunnerState::Running)).await;
     set_cordon(&mut client, "h2", false).await;
-    let silent = first.fall_silent();
-    let replaced = eventually("the replacement", || async {
+    let silent_since = first.fall_silent();
+    let replaced = eventually("the runner's placement on h2", || async {
         let runner = cluster.client(1).await.runner(&id).await;
         (runner.host == "h2").then_some(runner)
     })
     .await;
-    assert!(silent.elapsed().as_millis() >= u128::from(HOLD_MS), "{:?}", silent.elapsed());
+    assert!(silent_since.elapsed().as_millis() >= u128::from(HOLD_MS), "{:?}", silent_since.elapsed());
     assert!(replaced.epoch.unwrap().index > order.epoch.unwrap().index, "{replaced:?}");
 
-    // The node names the covered runners, and gives the host a new epoch only when it no longer reports them as running (rule P3).
+    // The node names the covered runners, and gives the host a new epoch only when it no longer reports them as running (rule
+    // P3).
     let alive = v1::Hello { runners: vec![observation(&order, 2, v1::RunnerState::Running)], ..one.hello() };
     let mut again = one.send_hello(&cluster.nodes[1], alive).await;
     match again.next().await {
@@ -137,7 +140,7 @@ async fn p7_p8_a_silent_host_is_fenced_after_its_hold_and_its_stop_runner_placed
             assert_eq!((refused.code.as_str(), refused.covered.len()), ("fenced", 1));
             assert_eq!(refused.covered[0].runner, id);
         }
-        other => panic!("taken with a covered runner alive: {other:?}"),
+        other => panic!("the host was not refused although a covered runner is still running: {other:?}"),
     }
     let welcomed = one.connect(&cluster.nodes[1]).await;
     let index = |epoch: Option<v1::Epoch>| epoch.map(|epoch| epoch.index);
@@ -158,21 +161,24 @@ async fn p9_a_kept_runner_of_a_silent_host_is_lost_and_never_replaced() {
     let two = Host::join(&cluster.nodes[0], "h2").await;
     let second = Renewing::of(two.connect(&cluster.nodes[0]).await).await;
     wait_for_bounded_lease(&cluster.nodes[0], "h1").await;
-    let silent = first.fall_silent();
-    eventually("the loss, for longer than a hold", || async {
+    let silent_since = first.fall_silent();
+    eventually("a lost runner after two holds of silence", || async {
         let lost = client.clone().runner(&id).await.state() == v1::RunnerState::Lost;
-        (lost && silent.elapsed() > Duration::from_millis(2 * HOLD_MS)).then_some(())
+        (lost && silent_since.elapsed() > Duration::from_millis(2 * HOLD_MS)).then_some(())
     })
     .await;
     assert_eq!(client.runner(&id).await.host, "h1");
-    let back = v1::Hello {
+    let hello = v1::Hello {
         runners: vec![observation(&order, 1, v1::RunnerState::Running)],
         host_epoch: first.agent.host_epoch,
         ..one.hello()
     };
-    let again = Renewing::of(one.connect_as(&cluster.nodes[0], back).await).await;
-    assert_eq!(again.agent.host_epoch, first.agent.host_epoch, "nothing was covered, so it lives on (P7)");
-    eventually("the return", || async {
+    let again = Renewing::of(one.connect_as(&cluster.nodes[0], hello).await).await;
+    assert_eq!(
+        again.agent.host_epoch, first.agent.host_epoch,
+        "the host had no `stop` runner, so it keeps its host epoch (P7)"
+    );
+    eventually("the runner's return to running", || async {
         (client.clone().runner(&id).await.state() == v1::RunnerState::Running).then_some(())
     })
     .await;

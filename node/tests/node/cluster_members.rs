@@ -1,5 +1,5 @@
-//! Tests cluster membership: nodes join, stop and are removed, the number of voters stays odd, and every node serves every request (rule
-//! P21 in docs/protocol.md).
+//! Tests cluster membership: nodes join, stop and are removed, the number of voters stays odd, and every node serves every
+//! request (rule P21 in docs/protocol.md).
 
 use stratavore_certs::{Credentials, KeyPair, Role};
 use stratavore_model::command::RemoveNode;
@@ -18,18 +18,18 @@ use crate::harness::{Node, eventually, options, with_timeout};
 async fn p21_a_second_node_is_a_learner_until_a_third_makes_both_voters() {
     let mut cluster = Cluster { nodes: vec![Node::start().await] };
     let second = cluster.add().await;
-    let learner = |node: &Node| {
+    let membership = |node: &Node| {
         let view = node.raft().membership();
         let voters: Vec<NodeId> = view.voters().collect();
         (view.members.len(), voters)
     };
     eventually("the learner", || async {
-        (learner(&cluster.nodes[second]) == (2, vec![NodeId(1)])).then_some(())
+        (membership(&cluster.nodes[second]) == (2, vec![NodeId(1)])).then_some(())
     })
     .await;
-    // It serves already, though it has no vote.
+    // The learner already serves requests, although it has no vote.
     cluster.client(second).await.project("early").await;
-    assert_eq!(learner(&cluster.nodes[0]), (2, vec![NodeId(1)]));
+    assert_eq!(membership(&cluster.nodes[0]), (2, vec![NodeId(1)]));
     let third = cluster.add().await;
     cluster.await_voters(&[1, 2, 3]).await;
     let digests = eventually("equal digests", || async {
@@ -65,7 +65,7 @@ async fn any_node_serves_any_request_and_reads_what_another_wrote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mutation_outlives_the_death_of_the_leader_under_one_request_id() {
+async fn a_write_retried_after_the_leader_dies_takes_effect_once() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
@@ -90,12 +90,12 @@ async fn a_planned_stop_hands_leadership_over() {
     cluster.nodes[leader].stop().await;
     let next = cluster.leader().await;
     let now = *cluster.nodes[next].raft().leadership().borrow();
-    assert_eq!(now.term, term + 1, "one hand-over, no rounds of elections");
+    assert_eq!(now.term, term + 1, "a hand-over takes exactly one new term");
     cluster.client(next).await.project("demo").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_quorum_status_and_stale_reads_answer_and_say_so() {
+async fn without_quorum_status_and_stale_reads_succeed_and_are_marked_stale() {
     let mut cluster = Cluster::start(3).await;
     cluster.client(0).await.project("demo").await;
     cluster.nodes[1].halt().await;
@@ -127,7 +127,7 @@ fn now_millis() -> u128 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_dead_voter_is_exchanged_for_a_learner_and_a_removed_node_says_so_and_ends() {
+async fn p21_a_learner_replaces_a_removed_dead_voter_which_exits_when_restarted() {
     let mut cluster = Cluster::start(3).await;
     let fourth = cluster.add().await;
     eventually("the learner", || async {
@@ -148,7 +148,7 @@ async fn p21_a_dead_voter_is_exchanged_for_a_learner_and_a_removed_node_says_so_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_living_node_that_is_removed_leaves_and_ends() {
+async fn a_running_node_that_is_removed_leaves_and_exits() {
     let mut cluster = Cluster::start(3).await;
     let follower = cluster.follower().await;
     let id = follower as u64 + 1;
@@ -174,7 +174,7 @@ async fn p21_loopback_and_other_addresses_do_not_mix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_for_something_else_or_a_directory_in_use_is_refused() {
+async fn a_join_with_a_wrong_or_revoked_token_or_a_directory_in_use_is_refused() {
     let node = Node::start().await;
     let request = |token| join::Request {
         servers: vec![node.at.join.to_string()],
@@ -190,14 +190,14 @@ async fn a_token_for_something_else_or_a_directory_in_use_is_refused() {
     let token = admin.token(Role::Node, 0).await;
     let failure = join::join(node.dir.path(), request(token), &config).await.unwrap_err();
     assert_eq!(failure.code, Code::Conflict, "{failure}");
-    let spent = admin.token(Role::Node, 0).await;
-    let revoke = v1::RevokeTokenRequest { request_id: request_id(), token_id: spent.id().to_owned() };
+    let revoked = admin.token(Role::Node, 0).await;
+    let revoke = v1::RevokeTokenRequest { request_id: request_id(), token_id: revoked.id().to_owned() };
     admin.tokens.revoke_token(revoke).await.unwrap();
-    let failure = join::join(dir.path(), request(spent), &config).await.unwrap_err();
+    let failure = join::join(dir.path(), request(revoked), &config).await.unwrap_err();
     assert_eq!(failure.code, Code::Permission, "{failure}");
 }
 
-/// Node 2 answers at the address where the dialling node expects node 3, and must not be taken for it.
+/// Node 2 answers at the address where the dialling node expects node 3, and must not be mistaken for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_dialled_under_a_wrong_identity_is_refused() {
     let cluster = Cluster::start(3).await;

@@ -21,7 +21,7 @@ fn position(event: &v1::Event) -> (u64, u64, u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_is_whole_ordered_and_can_be_resumed_anywhere() {
+async fn history_is_complete_ordered_and_can_be_resumed_after_any_event() {
     let node = Node::start().await;
     let mut client = Client::admin(&node).await;
     client.project("one").await;

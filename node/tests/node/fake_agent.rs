@@ -1,5 +1,5 @@
-//! A fake agent that tests control. It speaks the agent protocol to a node but starts no processes. It sends a hello and gets a welcome;
-//! then it receives orders about runners, reports their state, and renews its lease, which the node answers with grants.
+//! A fake agent that tests control. It speaks the agent protocol to a node but starts no processes. It sends a hello and gets a
+//! welcome; then it receives orders about runners, reports their state, and renews its lease, which the node answers with grants.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -96,8 +96,8 @@ pub(crate) struct Agent {
     pub(crate) quic: quinn::Connection,
     pub(crate) send: quinn::SendStream,
     pub(crate) messages: mpsc::UnboundedReceiver<node_message::Message>,
-    /// The phase number of the newest "bounding" grant, or 0 before the first. Such a grant gives deadlines back to a host that had none,
-    /// and the agent confirms it by repeating this number (rule P13 in docs/protocol.md).
+    /// The phase number of the newest "bounding" grant, or 0 before the first. Such a grant makes an unbounded lease bounded
+    /// again, and the agent confirms it by repeating this number (rule P13 in docs/protocol.md).
     pub(crate) phase: Arc<AtomicU64>,
     pub(crate) host_epoch: Option<v1::Epoch>,
     pub(crate) welcome: Option<v1::Welcome>,
@@ -151,7 +151,7 @@ impl Agent {
     pub(crate) async fn order(&mut self, runner: &str, want: v1::Want) -> v1::DesiredRunner {
         self.wait_for(|message| match message {
             node_message::Message::Desired(desired) => {
-                desired.runners.into_iter().find(|line| line.runner == runner && line.want() == want)
+                desired.runners.into_iter().find(|order| order.runner == runner && order.want() == want)
             }
             _ => None,
         })
@@ -176,11 +176,11 @@ impl Agent {
     }
 }
 
-/// Builds a report that the runner of the order `line` is in `state`. A higher `rev` marks a newer report.
-pub(crate) fn observation(line: &v1::DesiredRunner, rev: u64, state: v1::RunnerState) -> v1::Observation {
+/// Builds a report that the runner of `order` is in `state`. A higher `rev` marks a newer report.
+pub(crate) fn observation(order: &v1::DesiredRunner, rev: u64, state: v1::RunnerState) -> v1::Observation {
     v1::Observation {
-        runner: line.runner.clone(),
-        epoch: line.epoch,
+        runner: order.runner.clone(),
+        epoch: order.epoch,
         rev,
         state: state as i32,
         pid: 4242,
@@ -191,10 +191,10 @@ pub(crate) fn observation(line: &v1::DesiredRunner, rev: u64, state: v1::RunnerS
 }
 
 /// A report that the command exited with code 7.
-pub(crate) fn exited(line: &v1::DesiredRunner, rev: u64) -> v1::Observation {
+pub(crate) fn exited(order: &v1::DesiredRunner, rev: u64) -> v1::Observation {
     v1::Observation {
         exit: Some(v1::Exit { code: Some(7), reason: "exited".into(), ..Default::default() }),
         reason: "exited".into(),
-        ..observation(line, rev, v1::RunnerState::Terminated)
+        ..observation(order, rev, v1::RunnerState::Terminated)
     }
 }

@@ -33,11 +33,11 @@ static PORTS: LazyLock<(File, u16)> = LazyLock::new(|| {
         std::env::temp_dir().join(format!("stratavore-node-ports-{}", rustix::process::getuid().as_raw()));
     std::fs::create_dir_all(&locks).unwrap();
     let first = u16::try_from(std::process::id() % u32::from(BLOCKS)).unwrap();
-    let own = (first..first + BLOCKS).map(|block| block % BLOCKS).find_map(|block| {
+    let reserved = (first..first + BLOCKS).map(|block| block % BLOCKS).find_map(|block| {
         let lock = File::create(locks.join(block.to_string())).unwrap();
         lock.try_lock().is_ok().then_some((lock, 10_000 + block * BLOCK))
     });
-    own.expect("no block of ports is free")
+    reserved.expect("no block of ports is free")
 });
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
@@ -93,7 +93,7 @@ impl Node {
         Self::start_with(|_| {}).await
     }
 
-    /// As [`Node::start`], with changes of the configuration.
+    /// As [`Node::start`], but `change` edits the configuration first.
     pub(crate) async fn start_with(change: impl Fn(&mut Config)) -> Self {
         loop {
             let mut config = config();
@@ -122,7 +122,7 @@ impl Node {
         let mut node = Self { at: first.at, dir, config, server: None };
         node.start_again().await;
         // Until the node has some state it knows no keys, and admits no peer.
-        eventually("the first state", || async {
+        eventually("the new node receiving the cluster's state", || async {
             let raft = node.raft();
             (raft.is_fresh() && raft.read(|state| state.cluster().is_some())).then_some(())
         })
@@ -134,9 +134,9 @@ impl Node {
         self.server.as_ref().unwrap().raft()
     }
 
-    /// Resolves when the node gives up by itself.
+    /// Waits until the node stops because of a failure.
     pub(crate) async fn failed(&mut self) -> Failure {
-        self.server.as_mut().unwrap().failed().await
+        self.server.as_mut().unwrap().wait_for_failure().await
     }
 
     /// Stops the node abruptly, which looks like a crash to the other nodes.
@@ -149,12 +149,12 @@ impl Node {
     }
 
     pub(crate) async fn stop(&mut self) {
-        self.server.take().unwrap().drain().await;
+        self.server.take().unwrap().shut_down_gracefully().await;
     }
 
     pub(crate) async fn start_again(&mut self) {
-        // The UDP socket is closed by a task of quinn's, a moment after the drain.
-        let server = eventually("the start on the same ports", || async {
+        // The UDP socket may still be bound: a quinn task closes it shortly after the shutdown.
+        let server = eventually("a restart on the same ports", || async {
             match Box::pin(Server::start(options(self.dir.path(), &self.config))).await {
                 Ok(server) => Some(server),
                 Err(Failure { code: Code::Conflict, .. }) => None,
@@ -177,20 +177,20 @@ impl Node {
     }
 }
 
-/// Calls `ask` until it returns a value, and fails the test after [`TIMEOUT`].
+/// Calls `check` until it returns a value, and fails the test after [`TIMEOUT`].
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
-    mut ask: impl FnMut() -> F,
+    mut check: impl FnMut() -> F,
 ) -> T {
-    let asking = async {
+    let polling = async {
         loop {
-            if let Some(answer) = ask().await {
+            if let Some(answer) = check().await {
                 return answer;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, asking).await.unwrap_or_else(|_| panic!("{what} did not happen"))
+    tokio::time::timeout(TIMEOUT, polling).await.unwrap_or_else(|_| panic!("{what} did not happen"))
 }
 
 /// Awaits `wait`, and fails the test after [`TIMEOUT`].

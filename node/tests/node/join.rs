@@ -8,7 +8,7 @@ use crate::client::{self, Client, join, join_request, reason, request_id};
 use crate::harness::{Node, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_key_may_ask_again_and_another_one_may_not() {
+async fn a_used_token_works_again_only_with_the_same_key() {
     let node = Node::start().await;
     let token = Client::admin(&node).await.token(Role::Host, 0).await;
     let key = KeyPair::generate().unwrap();
@@ -31,7 +31,7 @@ async fn expired_revoked_foreign_and_wrong_tokens_are_refused_with_the_reason() 
     let key = KeyPair::generate().unwrap();
 
     let expired = admin.token(Role::Host, 1).await;
-    let status = eventually("the expiry", || async {
+    let status = eventually("the expiry of the token", || async {
         // The cluster's clock advances only with log entries, so create another token to add one.
         let another = Client::admin(&node).await.token(Role::User, 0).await;
         drop(another);
@@ -63,15 +63,15 @@ async fn expired_revoked_foreign_and_wrong_tokens_are_refused_with_the_reason() 
         assert!(matches!(status.code(), Code::NotFound | Code::PermissionDenied), "{status:?}");
     }
 
-    let role = v1::JoinRequest { role: v1::Role::User as i32, ..join_request(&token, &key) };
-    let status = join(&node, &token, role).await.unwrap_err();
+    let wrong_role = v1::JoinRequest { role: v1::Role::User as i32, ..join_request(&token, &key) };
+    let status = join(&node, &token, wrong_role).await.unwrap_err();
     assert_eq!(reason(&status), "token_role");
 
     let garbage = v1::JoinRequest { csr_der: vec![7; 300].into(), ..join_request(&token, &key) };
     let status = join(&node, &token, garbage).await.unwrap_err();
     assert_eq!((status.code(), reason(&status).as_str()), (Code::InvalidArgument, "bad_argument"));
 
-    // None of this has spent the token.
+    // None of the refused requests has used up the token.
     join(&node, &token, join_request(&token, &key)).await.unwrap();
 }
 
@@ -86,7 +86,7 @@ async fn a_joiner_that_expects_another_ca_sends_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_are_taken_once() {
+async fn joining_with_a_name_in_use_is_refused() {
     let node = Node::start().await;
     client::joined(&node, Role::Host, "h1").await;
     let token = Client::admin(&node).await.token(Role::Host, 0).await;

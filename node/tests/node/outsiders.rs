@@ -50,7 +50,7 @@ async fn refusal(port: SocketAddr, config: Arc<rustls::ClientConfig>) -> Option<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p18_a_certificate_of_the_ca_without_a_registered_key_opens_no_port() {
+async fn p18_a_ca_signed_certificate_with_an_unregistered_key_is_refused() {
     let node = Node::start().await;
     for id in [1, 2, 99] {
         let forged = forged(&node, id);
@@ -63,10 +63,10 @@ async fn p18_a_certificate_of_the_ca_without_a_registered_key_opens_no_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p18_a_removal_leaves_the_removed_node_with_a_ca_that_nobody_needs() {
+async fn p18_removing_a_node_replaces_the_ca_and_makes_the_old_ca_key_useless() {
     let mut cluster = Cluster { nodes: vec![Node::start().await] };
     let second = cluster.add().await;
-    let (name, former) = ca_of(&cluster.nodes[0]);
+    let (cluster_id, old_ca) = ca_of(&cluster.nodes[0]);
     let user_with_old_ca = cluster.nodes[0].admin();
     let request = v1::RemoveNodeRequest { request_id: request_id(), node: 2, allow_even: false };
     let mut client = cluster.client(0).await;
@@ -75,35 +75,35 @@ async fn p18_a_removal_leaves_the_removed_node_with_a_ca_that_nobody_needs() {
     // A client that did not get the answer retries, and gets the same result (rule P25).
     let again = client.cluster.remove_node(request).await.unwrap().into_inner();
     assert_eq!(again.node.unwrap().id, 2);
-    let new_ca = eventually("another CA", || async {
+    let new_ca = eventually("the replacement of the CA", || async {
         let (_, ca) = ca_of(&cluster.nodes[0]);
-        (ca.pin() != former.pin()).then_some(ca)
+        (ca.pin() != old_ca.pin()).then_some(ca)
     })
     .await;
     cluster.nodes[second].halt().await;
 
     // A client that does not know the new CA is admitted and learns of it; then it trusts no node that the old CA certified.
     let at = cluster.nodes[0].at;
-    let user_with_new_ca = user_with_old_ca.trusting(new_ca.certificate_der()).unwrap();
+    let user_with_new_ca = user_with_old_ca.with_trusted_ca(new_ca.certificate_der()).unwrap();
     for person in [&user_with_old_ca, &user_with_new_ca] {
-        eventually("the node to be believed", || async {
+        eventually("the client accepting the node's certificate", || async {
             client::channel(at.grpc, tls::grpc_client(person).unwrap()).await.ok().map(drop)
         })
         .await;
         assert_eq!(Client::with(&cluster.nodes[0], person).await.status().await.whoami, "user/admin");
     }
-    let others = [
-        Identity::Node { cluster: name.clone(), id: 1 },
-        Identity::Node { cluster: name.clone(), id: 99 },
-        Identity::User { cluster: name.clone(), name: "admin".into() },
+    let forged_identities = [
+        Identity::Node { cluster: cluster_id.clone(), id: 1 },
+        Identity::Node { cluster: cluster_id.clone(), id: 99 },
+        Identity::User { cluster: cluster_id.clone(), name: "admin".into() },
     ];
-    for identity in others {
+    for identity in forged_identities {
         let port = if matches!(identity, Identity::User { .. }) { at.grpc } else { at.raft };
-        let forged = forged_by(&former, identity);
+        let forged = forged_by(&old_ca, identity);
         let refused = refusal(port, tls::raft_client(&forged, 1).unwrap()).await;
         assert_eq!(refused, Some(Refusal::UnknownKey), "{}", forged.identity());
     }
-    let fake = forged_by(&former, Identity::Node { cluster: name, id: 1 });
+    let fake = forged_by(&old_ca, Identity::Node { cluster: cluster_id, id: 1 });
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let acceptor = TlsAcceptor::from(tls::join_server(&fake).unwrap());
@@ -130,12 +130,12 @@ async fn p21_a_node_that_comes_back_follows_a_leader_that_it_did_not_know() {
     cluster.nodes[2].halt().await;
     cluster.add().await;
     let newest = cluster.add().await;
-    eventually("the newcomers to vote", || async {
+    eventually("the new nodes becoming voters", || async {
         let voters = cluster.nodes[newest].raft().membership().voters().count();
         (voters == 5).then_some(())
     })
     .await;
-    eventually("the newest node to lead", || async {
+    eventually("the newest node becoming the leader", || async {
         let leader = cluster.leader().await;
         if leader == newest {
             return Some(());
@@ -146,9 +146,9 @@ async fn p21_a_node_that_comes_back_follows_a_leader_that_it_did_not_know() {
     .await;
     cluster.client(newest).await.project("meanwhile").await;
     cluster.nodes[2].start_again().await;
-    eventually("the old node to be up to date", || async {
-        let known = cluster.nodes[2].raft().read(|state| state.projects().len());
-        (known == 1 && cluster.nodes[2].raft().is_fresh()).then_some(())
+    eventually("the restarted node catching up", || async {
+        let project_count = cluster.nodes[2].raft().read(|state| state.projects().len());
+        (project_count == 1 && cluster.nodes[2].raft().is_fresh()).then_some(())
     })
     .await;
 }

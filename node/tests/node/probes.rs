@@ -38,7 +38,7 @@ async fn probes_answer_with_one_line_per_component() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_show_state_and_flow() {
+async fn metrics_report_runners_hosts_placements_and_raft() {
     let node = Node::start().await;
     // The endpoint must also work before there are hosts and projects.
     assert_eq!(get(node.at.metrics.unwrap(), "/metrics").await.0, 200);
@@ -67,13 +67,13 @@ async fn metrics_show_state_and_flow() {
     let names: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
     let distinct: std::collections::BTreeSet<_> = names.iter().collect();
     assert_eq!(names.len(), distinct.len());
-    assert!(!text.contains("runner=\""), "runner ids are no labels");
+    assert!(!text.contains("runner=\""), "runner ids must not be used as labels");
     if let Some(complaints) = promtool(&text) {
         assert_eq!(complaints, "");
     }
 }
 
-/// What `promtool check metrics` says, where it is installed.
+/// Returns the output of `promtool check metrics`, or `None` if promtool is not installed.
 fn promtool(text: &str) -> Option<String> {
     use std::io::Write;
     let mut child = std::process::Command::new("promtool")

@@ -8,7 +8,7 @@ use crate::fake_agent::{Host, observation};
 use crate::harness::Node;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn projects_runners_hosts_events_and_people_are_still_there() {
+async fn projects_runners_hosts_events_and_users_survive_a_restart() {
     let mut node = Node::start().await;
     let host = Host::join(&node, "h1").await;
     let mut agent = host.connect(&node).await;
@@ -26,7 +26,7 @@ async fn projects_runners_hosts_events_and_people_are_still_there() {
     let after = client.status().await;
     assert_eq!((after.cluster_id, after.incarnation), (before.cluster_id, before.incarnation));
     assert_eq!((after.projects, after.hosts.len()), (1, 1));
-    assert!(after.nodes[0].term > before.nodes[0].term, "a new term after every start");
+    assert!(after.nodes[0].term > before.nodes[0].term, "every start must begin a new term");
     let runner = client.runner(&id).await;
     assert_eq!((runner.state(), runner.pid), (v1::RunnerState::Running, 4242));
 
@@ -37,12 +37,12 @@ async fn projects_runners_hosts_events_and_people_are_still_there() {
         ..host.hello()
     };
     let again = host.connect_as(&node, hello).await;
-    assert_eq!(again.host_epoch, agent.host_epoch, "the host epoch outlives the node (P3)");
+    assert_eq!(again.host_epoch, agent.host_epoch, "the host epoch must survive a node restart (P3)");
     assert_eq!(client.runner(&id).await.epoch, order.epoch);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_addresses_are_told_to_the_cluster() {
+async fn a_node_restarted_on_another_port_registers_its_new_address() {
     let mut node = Node::start().await;
     node.stop().await;
     let port = crate::harness::config().daemon.grpc_port;

@@ -36,18 +36,18 @@ async fn restored(node: &Node, file: &Path, dir: &Path, removed: Option<&Path>) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p1_p30_a_restored_node_is_another_one_and_what_was_removed_later_stays_removed() {
+async fn p1_p30_a_restored_node_gets_a_new_id_and_hosts_removed_after_the_backup_stay_removed() {
     let mut node = Node::start().await;
     let (old_admin, scratch) = (node.admin(), tempfile::tempdir().unwrap());
-    let (kept, gone) = (Host::join(&node, "h1").await, Host::join(&node, "h2").await);
+    let (kept, removed) = (Host::join(&node, "h1").await, Host::join(&node, "h2").await);
     drop(kept);
     Client::admin(&node).await.project("demo").await;
     let file = scratch.path().join("backup");
     node.raft().snapshot_to_file(&file, None).await.unwrap();
     proposed(&node, Command::RemoveHost(RemoveHost { host: "h2".into(), force: true })).await;
     let list = node.dir.path().join("removed-keys");
-    let id = gone.id.clone();
-    eventually("the removed key to be written down", || async {
+    let id = removed.id.clone();
+    eventually("the update of the removed-keys file", || async {
         std::fs::read_to_string(&list).ok().filter(|text| text.contains(&id))
     })
     .await;
@@ -55,8 +55,8 @@ async fn p1_p30_a_restored_node_is_another_one_and_what_was_removed_later_stays_
 
     let fresh = tempfile::tempdir().unwrap();
     let outcome = restored(&node, &file, fresh.path(), Some(&list)).await.unwrap();
-    assert_eq!((outcome.node_id, outcome.incarnation, outcome.known_to_agents), (2, 2, false));
-    assert_eq!(outcome.addresses.grpc, node.at.grpc.to_string(), "in the place of the node that made it");
+    assert_eq!((outcome.node_id, outcome.incarnation, outcome.is_key_known_to_agents), (2, 2, false));
+    assert_eq!(outcome.addresses.grpc, node.at.grpc.to_string(), "it keeps the original node's address");
     let again = restored(&node, &file, fresh.path(), None).await.unwrap_err();
     assert_eq!(again.code, Code::Conflict);
     assert!(again.message().contains("already holds node 2"), "{again}");
@@ -67,14 +67,14 @@ async fn p1_p30_a_restored_node_is_another_one_and_what_was_removed_later_stays_
     assert_eq!((status.incarnation, status.projects, status.whoami.as_str()), (2, 1, "user/admin"));
     assert_eq!(status.nodes.iter().map(|node| node.id).collect::<Vec<_>>(), [2]);
     let whoami = Client::admin(&node).await.status().await.whoami;
-    assert_eq!(whoami, "user/admin-2", "whoever restored it is an admin, too");
+    assert_eq!(whoami, "user/admin-2", "the restore must create a second admin");
     let states = node.raft().read(|state| {
         let state_of = |name: &str| state.hosts().find(|host| host.name.as_str() == name).unwrap().state;
         (state_of("h1"), state_of("h2"))
     });
     assert_eq!(states, (HostState::Joined, HostState::Removed));
     let copied = std::fs::read_to_string(node.dir.path().join("removed-keys")).unwrap();
-    assert!(copied.contains(&gone.id), "the next restore must have it too: {copied}");
+    assert!(copied.contains(&removed.id), "the list must be copied for the next restore: {copied}");
 }
 
 /// A version that this program does not know.
@@ -103,10 +103,10 @@ async fn p22_after_finalize_an_older_program_opens_nothing_and_restores_nothing(
     node.halt().await;
     let refused = eventually("the refusal", || async {
         match Server::start(options(node.dir.path(), &node.config)).await {
-            // The UDP socket is closed a moment after the end.
+            // The UDP socket is closed shortly after the node has stopped.
             Err(Failure { code: Code::Conflict, .. }) => None,
             Err(failure) => Some(failure),
-            Ok(_) => panic!("a node opened what it cannot apply"),
+            Ok(_) => panic!("the node started with a cluster version that it does not support"),
         }
     })
     .await;
@@ -120,7 +120,7 @@ async fn p22_after_finalize_an_older_program_opens_nothing_and_restores_nothing(
     let refused = restored(&node, &file, fresh.path(), None).await.unwrap_err();
     assert_eq!(refused.code, Code::Usage);
     assert!(refused.message().contains("newer version"), "{refused}");
-    assert_eq!(std::fs::read_dir(fresh.path()).unwrap().count(), 0, "a refused restore leaves nothing");
+    assert_eq!(std::fs::read_dir(fresh.path()).unwrap().count(), 0, "a refused restore leaves no files");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,7 @@ use stratavore_settings::{Environment, Sources};
 use crate::harness::{Node, config, eventually, init_cluster_dir, options};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_taken_port_is_named_for_every_port() {
+async fn the_error_for_a_port_in_use_names_its_flag() {
     let config = config();
     let dir = init_cluster_dir(&config).await;
     let daemon = &config.daemon;
@@ -65,7 +65,7 @@ async fn a_directory_of_another_cluster_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_or_used_directory_is_told_apart() {
+async fn start_refuses_an_empty_directory_and_init_refuses_an_initialised_one() {
     let dir = tempfile::tempdir().unwrap();
     let failure = Server::start(options(dir.path(), &config())).await.unwrap_err();
     assert_eq!(failure.code, Code::Usage);
@@ -94,8 +94,8 @@ async fn a_corrupt_log_is_reported_with_its_path_and_a_next_step() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0x10;
     std::fs::write(&log, bytes).unwrap();
-    // The UDP socket is closed by a task of quinn's, a moment after the drain.
-    let failure = eventually("a start on free ports", || async {
+    // The UDP socket may still be bound: a quinn task closes it shortly after the shutdown.
+    let failure = eventually("a start without a port conflict", || async {
         let failure = Server::start(options(node.dir.path(), &node.config)).await.unwrap_err();
         (failure.code != Code::Conflict).then_some(failure)
     })
@@ -138,7 +138,7 @@ fn an_unknown_key_is_named_with_file_line_and_column() {
 }
 
 #[test]
-fn environment_and_file_are_layers_and_problems_are_listed_together() {
+fn the_environment_overrides_the_file_and_problems_are_listed_together() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.yaml");
     std::fs::write(&file, "daemon:\n  grpc_port: 1234\n  raft_port: 1234\nlease:\n  ttl_ms: 5\n").unwrap();
@@ -153,7 +153,7 @@ fn environment_and_file_are_layers_and_problems_are_listed_together() {
 }
 
 #[test]
-fn sections_that_nothing_reads_are_refused_and_not_ignored() {
+fn unknown_sections_are_refused_and_not_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.yaml");
     std::fs::write(&file, "docker:\n  network: bridge\n").unwrap();

@@ -1,5 +1,5 @@
 //! Tests terminal requests that a node relays between a client (the viewer) and a fake agent: bytes pass both ways, the host's refusals
-//! keep their reason, and either side's end reaches the other.
+//! keep their reason, and when either side closes the stream, the other notices.
 
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::{
@@ -51,9 +51,9 @@ pub(crate) struct HostStream {
 
 impl HostStream {
     pub(crate) async fn accept(quic: &quinn::Connection) -> Self {
-        let (send, recv) = with_timeout("a stream of the gateway", quic.accept_bi()).await.unwrap();
+        let (send, recv) = with_timeout("a stream from the gateway", quic.accept_bi()).await.unwrap();
         let mut reader = FrameReader::new(recv);
-        let header: StreamHeader = with_timeout("its header", reader.next()).await.unwrap().unwrap();
+        let header: StreamHeader = with_timeout("the stream's header", reader.next()).await.unwrap().unwrap();
         Self { send, reader, header: header.request.unwrap() }
     }
 
@@ -87,13 +87,14 @@ async fn an_attach_carries_bytes_both_ways_and_ends_with_the_exit() {
     let runner = fixture.order.runner.clone();
     let host = tokio::spawn(async move {
         let mut stream = HostStream::accept(&quic).await;
-        let stream_header::Request::Attach(header) = stream.header.clone() else { panic!("no attach") };
+        let stream_header::Request::Attach(header) = stream.header.clone() else { panic!("not an attach") };
         assert_eq!((header.viewer.as_str(), header.runner.len()), ("user/admin", 10));
         assert!(header.epoch.is_some());
         stream
             .attached(attach_response::Message::Ready(v1::AttachReady { driver: true, ..Default::default() }))
             .await;
-        let typed: v1::AttachRequest = with_timeout("typing", stream.reader.next()).await.unwrap().unwrap();
+        let typed: v1::AttachRequest =
+            with_timeout("the input", stream.reader.next()).await.unwrap().unwrap();
         assert_eq!(typed, input(b"ls\n"));
         // Send more than all flow-control windows and queues between host and client hold.
         for n in 0..200u64 {
@@ -104,7 +105,7 @@ async fn an_attach_carries_bytes_both_ways_and_ends_with_the_exit() {
         let exit = v1::AttachExit { exit: Some(v1::Exit { code: Some(3), ..Default::default() }) };
         stream.attached(attach_response::Message::Exit(exit)).await;
         stream.send.finish().unwrap();
-        with_timeout("the end", stream.send.stopped()).await.ok();
+        with_timeout("the end of the stream", stream.send.stopped()).await.ok();
     });
     let (up, requests) = mpsc::channel(4);
     up.send(open(&runner)).await.unwrap();
@@ -112,18 +113,18 @@ async fn an_attach_carries_bytes_both_ways_and_ends_with_the_exit() {
     let ready = with_timeout("ready", down.message()).await.unwrap().unwrap().message.unwrap();
     assert!(matches!(ready, attach_response::Message::Ready(ready) if ready.driver));
     up.send(input(b"ls\n")).await.unwrap();
-    let (mut next, mut code) = (0, None);
+    let (mut next_offset, mut code) = (0, None);
     while let Some(message) = with_timeout("output", down.message()).await.unwrap() {
         match message.message.unwrap() {
             attach_response::Message::Output(output) => {
-                assert_eq!(output.offset, next);
-                next += u64::try_from(output.data.len()).unwrap();
+                assert_eq!(output.offset, next_offset);
+                next_offset += u64::try_from(output.data.len()).unwrap();
             }
             attach_response::Message::Exit(exit) => code = exit.exit.unwrap().code,
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!((next, code), (200 * 32 * 1024, Some(3)));
+    assert_eq!((next_offset, code), (200 * 32 * 1024, Some(3)));
     host.await.unwrap();
 }
 
@@ -136,7 +137,7 @@ async fn a_viewer_that_goes_away_ends_its_stream_at_the_host() {
     let mut stream = HostStream::accept(&fixture.agent.quic).await;
     drop((up, down));
     with_timeout("STOP_SENDING", stream.send.stopped()).await.unwrap();
-    let rest = with_timeout("the end of the typing", stream.reader.next::<v1::AttachRequest>()).await;
+    let rest = with_timeout("the end of the input", stream.reader.next::<v1::AttachRequest>()).await;
     assert!(!matches!(rest, Ok(Some(_))), "{rest:?}");
 }
 
@@ -177,7 +178,7 @@ async fn refusals_of_the_host_keep_their_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn screens_input_and_logs_are_asked_of_the_host() {
+async fn screen_input_and_log_requests_are_forwarded_to_the_host() {
     let mut fixture = Fixture::running().await;
     let runner = fixture.order.runner.clone();
     let quic = fixture.agent.quic.clone();
@@ -186,11 +187,15 @@ async fn screens_input_and_logs_are_asked_of_the_host() {
         let screen = v1::GetScreenResponse { rows: vec!["hello".into()], ..Default::default() };
         stream.reply(host_stream_reply::Reply::Screen(screen)).await;
         let mut stream = HostStream::accept(&quic).await;
-        let stream_header::Request::Input(header) = stream.header.clone() else { panic!("no input") };
+        let stream_header::Request::Input(header) = stream.header.clone() else {
+            panic!("not an input request")
+        };
         assert_eq!((header.data.as_ref(), header.request_id.as_str()), (&b"typed"[..], "once"));
         stream.reply(host_stream_reply::Reply::Input(v1::SendInputResponse::default())).await;
         let mut stream = HostStream::accept(&quic).await;
-        let stream_header::Request::Logs(header) = stream.header.clone() else { panic!("no logs") };
+        let stream_header::Request::Logs(header) = stream.header.clone() else {
+            panic!("not a logs request")
+        };
         assert_eq!(header.read.unwrap().tail_lines, Some(2));
         for n in 0..3 {
             let chunk =
@@ -198,7 +203,7 @@ async fn screens_input_and_logs_are_asked_of_the_host() {
             stream.reply(host_stream_reply::Reply::Logs(chunk)).await;
         }
         stream.send.finish().unwrap();
-        with_timeout("the end", stream.send.stopped()).await.ok();
+        with_timeout("the end of the stream", stream.send.stopped()).await.ok();
     });
     let terminal = &mut fixture.client.terminal;
     let screen =
@@ -219,8 +224,8 @@ async fn screens_input_and_logs_are_asked_of_the_host() {
     }
     assert_eq!(bytes, 30);
     host.await.unwrap();
-    let much = v1::SendInputRequest { runner, data: vec![0; 100_000].into(), ..Default::default() };
-    let status = terminal.send_input(much).await.unwrap_err();
+    let too_large = v1::SendInputRequest { runner, data: vec![0; 100_000].into(), ..Default::default() };
+    let status = terminal.send_input(too_large).await.unwrap_err();
     assert_eq!(reason(&status), "bad_argument");
 }
 
@@ -250,11 +255,11 @@ async fn an_unavailable_terminal_is_refused_at_once_with_the_reason() {
     // The running runner's host disconnects.
     fixture.agent.quic.close(0u32.into(), b"");
     let runner = fixture.order.runner.clone();
-    eventually("the absence of the host", || async {
+    eventually("the node noticing that the host has disconnected", || async {
         let mut terminal = fixture.client.terminal.clone();
         let status = terminal.get_screen(screen(&runner)).await.unwrap_err();
         assert_eq!(reason(&status), "host_disconnected");
-        // Until the node has learned of the end, the error is a broken stream and names no host.
+        // Until the node has noticed the disconnect, the error is a broken stream and names no host.
         status.message().contains("h1").then_some(())
     })
     .await;
@@ -274,7 +279,7 @@ async fn a_drain_does_not_wait_for_viewers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_of_a_host_is_an_alarm() {
+async fn a_full_disk_on_a_host_raises_an_alarm() {
     let mut fixture = Fixture::running().await;
     let load = v1::LoadReport { disk_full: true, last_rtt_us: 900, ..Default::default() };
     fixture.agent.send_message(agent_message::Message::Load(load)).await;

@@ -9,7 +9,7 @@ use stratavore_certs::tls::{self, Refusal};
 use stratavore_certs::{Credentials, Identity, JoinToken, KeyPair, Role};
 use stratavore_proto::v1::join_service_client::JoinServiceClient;
 use stratavore_proto::v1::{self, JoinRequest, JoinResponse};
-use stratavore_settings::chain;
+use stratavore_settings::format_error_chain;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
@@ -20,7 +20,7 @@ use tonic_types::StatusExt;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for the whole call, during which the cluster commits the key to its log.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often all servers are tried: enough to outlast a leader election.
+/// How many times each server is tried: enough to outlast a leader election.
 const ROUNDS: u32 = 5;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ pub enum JoinError {
     Setup(#[from] stratavore_certs::Error),
     #[error("this is not the cluster that the token was made for; the secret was not sent")]
     OtherCluster(#[source] Refusal),
-    /// The cluster's final refusal; `reason` and `next` are empty where it gave none.
+    /// The cluster's final refusal; `reason` and `next` (the suggested next step) are empty if it gave none.
     #[error("the join was refused: {message}")]
     Refused { kind: Kind, reason: String, message: String, next: String },
     /// Another server, or the same one later, may answer.
@@ -97,7 +97,7 @@ pub async fn redeem(
     token: &JoinToken,
     request: &JoinRequest,
 ) -> Result<JoinResponse, JoinError> {
-    let mut last = String::new();
+    let mut last_error = String::new();
     for round in 0..ROUNDS {
         if round > 0 {
             tokio::time::sleep(ROUND_PAUSE).await;
@@ -106,13 +106,13 @@ pub async fn redeem(
             match ask(server, token, request).await {
                 Err(JoinError::Unanswered(cause)) => {
                     tracing::warn!(server, cause, "no answer");
-                    last = format!("{server}: {cause}");
+                    last_error = format!("{server}: {cause}");
                 }
                 final_result => return final_result,
             }
         }
     }
-    Err(JoinError::Unanswered(last))
+    Err(JoinError::Unanswered(last_error))
 }
 
 /// Asks one server once.
@@ -126,8 +126,8 @@ pub async fn ask(server: &str, token: &JoinToken, request: &JoinRequest) -> Resu
 
 /// Connects to `server`. The handshake checks the CA against the key hash in the token, so the secret never reaches another cluster.
 async fn connect(server: &str, token: &JoinToken) -> Result<Channel, JoinError> {
-    let connector = TlsConnector::from(tls::join_client(token.pin(), token.cluster_prefix())?);
-    let server = with_port(server, PORT);
+    let connector = TlsConnector::from(tls::join_client_config(token.pin(), token.cluster_prefix())?);
+    let server = with_default_port(server, PORT);
     let dial = tower::service_fn(move |_| {
         let (server, connector) = (server.clone(), connector.clone());
         async move {
@@ -141,7 +141,7 @@ async fn connect(server: &str, token: &JoinToken) -> Result<Channel, JoinError> 
     endpoint.connect_with_connector(dial).await.map_err(|error| match Refusal::find(&error) {
         Some(refusal @ (Refusal::Server(_) | Refusal::ForeignServer)) => JoinError::OtherCluster(refusal),
         Some(refusal) => JoinError::Unanswered(refusal.to_string()),
-        None => JoinError::Unanswered(chain(&error)),
+        None => JoinError::Unanswered(format_error_chain(&error)),
     })
 }
 
@@ -170,7 +170,7 @@ fn error_from_status(status: &Status) -> JoinError {
 pub fn credentials(token: &JoinToken, key: KeyPair, answer: &JoinResponse) -> Result<Credentials, JoinError> {
     token.check_cluster(&answer.cluster_id).map_err(|error| JoinError::Unusable(error.to_string()))?;
     let credentials = Credentials::new(&answer.ca_der, &answer.certificate_der, key)
-        .map_err(|error| JoinError::Unusable(chain(&error)))?;
+        .map_err(|error| JoinError::Unusable(format_error_chain(&error)))?;
     if credentials.pin().ok() != Some(token.pin()) {
         return Err(JoinError::Unusable("its CA is not the one that the token pins".to_owned()));
     }
@@ -189,13 +189,13 @@ pub fn credentials(token: &JoinToken, key: KeyPair, answer: &JoinResponse) -> Re
 /// The default join port.
 pub const PORT: u16 = 50054;
 
-/// An address as people type it, with `port` if it names none.
+/// Appends `port` to an address that a user typed, unless it already has a port.
 #[must_use]
-pub fn with_port(server: &str, port: u16) -> String {
+pub fn with_default_port(server: &str, port: u16) -> String {
     match server.trim() {
         host if host.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
         host if !host.contains(':') || host.ends_with(']') => format!("{host}:{port}"),
-        whole => whole.to_owned(),
+        with_port => with_port.to_owned(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use stratavore_checkpoint::{Change, Pack, Vault};
 
-use crate::record::Mark;
+use crate::record::CheckpointRecord;
 use crate::remote::{Remote, RemoteError};
 use crate::trees::Trees;
 
@@ -19,18 +19,18 @@ pub struct Difference {
 
 /// The older and the newer checkpoint.
 #[derive(Debug)]
-pub struct Comparison(pub Mark, pub Mark);
+pub struct Comparison(pub CheckpointRecord, pub CheckpointRecord);
 
 impl Comparison {
     fn packs(&self) -> Vec<Pack> {
         let mut packs: Vec<_> =
-            [&self.0, &self.1].iter().flat_map(|mark| mark.checkpoint.packs.clone()).collect();
+            [&self.0, &self.1].iter().flat_map(|record| record.checkpoint.packs.clone()).collect();
         packs.sort_by(|one, other| one.name.cmp(&other.name));
         packs.dedup_by(|one, other| one.name == other.name);
         packs
     }
 
-    /// Whether both have the same files, which needs no fetching.
+    /// Whether both checkpoints have the same files. This needs no download.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.checkpoint.tree == self.1.checkpoint.tree
@@ -38,7 +38,7 @@ impl Comparison {
 
     /// How many bytes [`Self::run`] downloads.
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub fn download_size(&self) -> u64 {
         self.packs().iter().fold(0, |sum, pack| sum.saturating_add(pack.bytes))
     }
 
@@ -57,7 +57,7 @@ impl Comparison {
             let _dir = dir;
             let (from, to) = (&self.0.checkpoint, &self.1.checkpoint);
             let (patch, is_truncated) = vault.diff_up_to(from, to, patch_bytes_max)?;
-            Ok(Difference { patch, is_truncated, files: vault.changes(from, to)? })
+            Ok(Difference { patch, is_truncated, files: vault.changed_files(from, to)? })
         };
         Ok(tokio::task::spawn_blocking(compare).await.map_err(remote_error)?.map_err(remote_error)?)
     }

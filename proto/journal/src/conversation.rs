@@ -8,14 +8,14 @@ use std::collections::VecDeque;
 use bytes::BytesMut;
 
 use crate::names;
-use crate::record::{Begin, Mark, Point, Record, Why};
+use crate::record::{Begin, CheckpointReason, CheckpointRecord, Point, Record};
 use crate::remote::{self, Remote, RemoteError};
 
 /// How much of a journal to fetch at first when only its first record is needed. Most first records are shorter.
 const FIRST_READ_BYTES: u64 = 2048;
 
 /// The ends of all journals of a scope, the oldest first. The last one is the end of the conversation.
-pub async fn ends<R: Remote>(remote: &R, scope: &str) -> Result<Vec<Point>, R::Error> {
+pub async fn journal_ends<R: Remote>(remote: &R, scope: &str) -> Result<Vec<Point>, R::Error> {
     let streams = remote::list(remote, &names::journal(scope, 0)).await?;
     let mut ends: Vec<_> =
         streams.iter().map(|stream| Point { epoch: stream.epoch, offset: stream.length }).collect();
@@ -24,11 +24,11 @@ pub async fn ends<R: Remote>(remote: &R, scope: &str) -> Result<Vec<Point>, R::E
     Ok(ends)
 }
 
-/// The first record of the journal that reaches `end`.
-pub async fn begin<R: Remote>(remote: &R, scope: &str, end: Point) -> Result<Begin, R::Error> {
+/// Reads the first record of the journal that ends at `end`.
+pub async fn read_begin_record<R: Remote>(remote: &R, scope: &str, end: Point) -> Result<Begin, R::Error> {
     for offset in [end.offset.min(FIRST_READ_BYTES), end.offset] {
         if let Some(Record::Begin(begin)) =
-            Records::of(scope, vec![Point { offset, ..end }]).next(remote).await?
+            Records::from_parts(scope, vec![Point { offset, ..end }]).next(remote).await?
         {
             return Ok(*begin);
         }
@@ -41,16 +41,16 @@ pub async fn parts<R: Remote>(remote: &R, scope: &str, end: Option<Point>) -> Re
     let (mut parts, mut next) = (Vec::new(), end);
     while let Some(part) = next {
         parts.push(part);
-        next = begin(remote, scope, part).await?.after.filter(|before| before.epoch < part.epoch);
+        next = read_begin_record(remote, scope, part).await?.after.filter(|before| before.epoch < part.epoch);
     }
     parts.reverse();
     Ok(parts)
 }
 
-/// Whether the checkpoint `mark` holds the files as of the end of `turn`, provided that no earlier checkpoint does.
+/// Whether the checkpoint in `record` holds the files as of the end of `turn`, provided that no earlier checkpoint does.
 #[must_use]
-pub fn is_of_turn(mark: &Mark, turn: u32) -> bool {
-    mark.turn >= turn && mark.why != Why::Work
+pub fn covers_turn(record: &CheckpointRecord, turn: u32) -> bool {
+    record.turn >= turn && record.why != CheckpointReason::Work
 }
 
 /// Reads records, a piece at a time.
@@ -61,20 +61,20 @@ pub struct Records {
     /// The offset up to which the first of `parts` has been fetched.
     fetched: u64,
     buffer: BytesMut,
-    /// This many bytes of the buffer contain no line end.
+    /// How many bytes at the start of the buffer are known to contain no newline.
     searched: usize,
 }
 
 impl Records {
     /// The records of these journals, each from its beginning.
     #[must_use]
-    pub fn of(scope: &str, parts: Vec<Point>) -> Self {
+    pub fn from_parts(scope: &str, parts: Vec<Point>) -> Self {
         Self { scope: scope.into(), parts: parts.into(), fetched: 0, buffer: BytesMut::new(), searched: 0 }
     }
 
     /// The records of the conversation that ends at `end`.
     pub async fn until<R: Remote>(remote: &R, scope: &str, end: Option<Point>) -> Result<Self, R::Error> {
-        Ok(Self::of(scope, parts(remote, scope, end).await?))
+        Ok(Self::from_parts(scope, parts(remote, scope, end).await?))
     }
 
     /// Skips the first `bytes` of the first journal. A line that this cuts in two is left out.
@@ -85,7 +85,7 @@ impl Records {
 
     /// The position after the record that was read last.
     #[must_use]
-    pub fn place(&self) -> Point {
+    pub fn position(&self) -> Point {
         let epoch = self.parts.front().map_or(0, |part| part.epoch);
         Point { epoch, offset: self.fetched - self.buffer.len() as u64 }
     }
@@ -100,11 +100,11 @@ impl Records {
                 }
             } else if self.fetched < part.offset {
                 let key = names::journal(&self.scope, part.epoch);
-                let data = remote::piece(remote, &key, self.fetched, part.offset).await?;
+                let data = remote::read_piece(remote, &key, self.fetched, part.offset).await?;
                 self.searched = self.buffer.len();
                 self.fetched += data.len() as u64;
                 self.buffer.extend_from_slice(&data);
-                remote.moved(self.fetched, part.offset);
+                remote.report_progress(self.fetched, part.offset);
             } else {
                 self.parts.pop_front();
                 self.buffer.clear();

@@ -10,5 +10,5 @@ mod record;
 pub mod remote;
 pub mod trees;
 
-pub use record::{Begin, Mark, Point, Record, Totals, Why, searchable};
+pub use record::{Begin, CheckpointReason, CheckpointRecord, Point, Record, Totals, searchable};
 pub use remote::{Remote, RemoteError};

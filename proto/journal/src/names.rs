@@ -7,25 +7,25 @@ use stratavore_checkpoint::Pack;
 use stratavore_proto::v1::{Epoch, StoreKey};
 
 pub const JOURNAL: &str = "journal";
-/// Prefixes of file names: a git pack, a description of stored repository history, and a person's settings for an agent program.
+/// Prefixes of file names: a git pack, a description of stored repository history, and a person's settings for a coding agent.
 pub const PACK: &str = "pack.";
 pub const HISTORY: &str = "history.";
-pub const HOME: &str = "home.";
+pub const SETTINGS_PREFIX: &str = "home.";
 /// Prefixes of the scopes that are not sessions: a project's shared objects, and data uploaded for a new session to start from.
 pub const PROJECT: &str = "project.";
-pub const SEED: &str = "seed.";
+pub const UPLOAD_PREFIX: &str = "seed.";
 
 const INDEX_BITS: u32 = 48;
 
 /// Packs an epoch into the single number that the store uses, preserving order. Number 0 holds the data that a session was created with.
 #[must_use]
-pub const fn number(epoch: Epoch) -> u64 {
+pub const fn pack_epoch(epoch: Epoch) -> u64 {
     epoch.incarnation << INDEX_BITS | epoch.index
 }
 
-/// The inverse of [`number`].
+/// The inverse of [`pack_epoch`].
 #[must_use]
-pub const fn epoch(number: u64) -> Epoch {
+pub const fn unpack_epoch(number: u64) -> Epoch {
     Epoch { incarnation: number >> INDEX_BITS, index: number & ((1 << INDEX_BITS) - 1) }
 }
 
@@ -43,7 +43,7 @@ pub fn object(scope: &str, file: &str) -> StoreKey {
 
 /// An object that the sessions of a project share.
 #[must_use]
-pub fn shared(project: &str, file: &str) -> StoreKey {
+pub fn project_object(project: &str, file: &str) -> StoreKey {
     object(&format!("{PROJECT}{project}"), file)
 }
 
@@ -51,17 +51,17 @@ pub fn shared(project: &str, file: &str) -> StoreKey {
 #[must_use]
 pub fn pack(scope: &str, project: &str, pack: &Pack) -> StoreKey {
     let file = format!("{PACK}{}.{}", pack.name, pack.copy);
-    if pack.shared { shared(project, &file) } else { object(scope, &file) }
+    if pack.shared { project_object(project, &file) } else { object(scope, &file) }
 }
 
-/// The file name prefix of the memory files that an agent program keeps for `person`.
+/// The file name prefix of the memory files that a coding agent keeps for `person`.
 #[must_use]
-pub fn memory(person: &str) -> String {
-    by_content("memory.", person.as_bytes()) + "."
+pub fn memory_prefix(person: &str) -> String {
+    with_content_hash("memory.", person.as_bytes()) + "."
 }
 
-/// Returns `beginning` followed by a hash of `content`, so that two writers of one name always write the same bytes.
+/// Returns `prefix` followed by a hash of `content`, so that two writers of one name always write the same bytes.
 #[must_use]
-pub fn by_content(beginning: &str, content: &[u8]) -> String {
-    format!("{beginning}{}", HEXLOWER.encode(&Sha256::digest(content)[..16]))
+pub fn with_content_hash(prefix: &str, content: &[u8]) -> String {
+    format!("{prefix}{}", HEXLOWER.encode(&Sha256::digest(content)[..16]))
 }

@@ -26,7 +26,7 @@ impl Default for Meter {
 }
 
 impl Meter {
-    /// Whether it is time for a line; it then counts as printed.
+    /// Whether it is time to print a line. If so, records `now` as the time of the last line.
     pub fn is_due(&mut self, now: Instant) -> bool {
         let is_due = now.duration_since(self.last_printed) >= PERIOD;
         if is_due {
@@ -35,21 +35,28 @@ impl Meter {
         is_due
     }
 
-    /// The line, if one is due.
-    pub fn line(&mut self, now: Instant, what: &str, unit: Unit, done: u64, total: u64) -> Option<String> {
+    /// Returns a progress line, if it is time to print one.
+    pub fn line_if_due(
+        &mut self,
+        now: Instant,
+        what: &str,
+        unit: Unit,
+        done: u64,
+        total: u64,
+    ) -> Option<String> {
         if total != self.step.0 || done < self.step.2 {
             self.step = (total, now, done);
         }
         if (total > 0 && done >= total) || !self.is_due(now) {
             return None;
         }
-        let (_, since, from) = self.step;
+        let (_, since, done_at_start) = self.step;
         let left = (now.duration_since(since).as_millis() * u128::from(total.saturating_sub(done)))
-            .checked_div((done - from).into());
+            .checked_div((done - done_at_start).into());
         let left = left.map(|ms| format!(", {} s left", ms.div_ceil(1000))).unwrap_or_default();
         Some(match unit {
             _ if total == 0 => what.to_owned(),
-            Unit::Bytes => format!("{what}: {} of {}{left}", bytes(done), bytes(total)),
+            Unit::Bytes => format!("{what}: {} of {}{left}", format_size(done), format_size(total)),
             Unit::Files => format!("{what}: {done} of {total} files{left}"),
         })
     }
@@ -57,7 +64,7 @@ impl Meter {
 
 /// Formats a byte count like `1.5 MB`.
 #[must_use]
-pub fn bytes(count: u64) -> String {
+pub fn format_size(count: u64) -> String {
     let unit =
         [(1_000_000_000, "GB"), (1_000_000, "MB"), (1000, "kB")].into_iter().find(|(size, _)| count >= *size);
     unit.map_or_else(
@@ -71,11 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_work_is_silent_and_long_work_says_what_is_left() {
+    fn progress_starts_after_a_second_and_shows_the_time_left() {
         let mut meter = Meter::default();
         let began = meter.last_printed;
         let mut at = |ms, done| {
-            meter.line(began + Duration::from_millis(ms), "sending", Unit::Bytes, done, 10_000_000)
+            meter.line_if_due(began + Duration::from_millis(ms), "sending", Unit::Bytes, done, 10_000_000)
         };
         assert_eq!((at(0, 0), at(900, 1)), (None, None));
         assert_eq!(at(2000, 2_500_000).as_deref(), Some("sending: 2.5 MB of 10.0 MB, 6 s left"));

@@ -1,5 +1,5 @@
-//! The records of a journal, each one line of JSON. A journal stores what happened during one start (epoch) of a session: the agent
-//! program's transcript and the checkpoints, which are snapshots of the session's files. A turn is one message to the agent program and all
+//! The records of a journal, each one line of JSON. A journal stores what happened during one start (epoch) of a session: the coding
+//! agent's transcript and the checkpoints, which are snapshots of the session's files. A turn is one message to the coding agent and all
 //! the work that follows from it.
 
 use serde::{Deserialize, Serialize};
@@ -28,9 +28,9 @@ pub enum Record {
         role: String,
         text: String,
     },
-    /// This many turns have ended.
+    /// The number of turns that have ended so far.
     Turn(u32),
-    Checkpoint(Box<Mark>),
+    Checkpoint(Box<CheckpointRecord>),
     Totals(Totals),
     /// The program has ended, and all its lines precede this record. `cut` is true if it was stopped within a turn, and `by_itself` if it
     /// exited on its own.
@@ -66,10 +66,10 @@ pub struct Begin {
 
 /// A checkpoint. This record is written only after the checkpoint's git packs are stored (rule S6).
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Mark {
+pub struct CheckpointRecord {
     /// How many turns had ended when the checkpoint was taken.
     pub turn: u32,
-    pub why: Why,
+    pub why: CheckpointReason,
     pub at_ms: u64,
     pub checkpoint: Checkpoint,
 }
@@ -77,7 +77,7 @@ pub struct Mark {
 /// The reason for a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Why {
+pub enum CheckpointReason {
     Start,
     /// Within a turn. Only the newest of these is kept.
     Work,
@@ -94,7 +94,7 @@ pub enum Why {
 #[serde(default)]
 pub struct Totals {
     pub at_ms: u64,
-    /// The id that the agent program itself gave the conversation.
+    /// The id that the coding agent itself gave the conversation.
     pub own_id: String,
     pub title: String,
     pub turns: u32,
@@ -108,7 +108,7 @@ pub struct Totals {
 impl Record {
     /// Appends the record to `out` as one line.
     pub fn write(&self, out: &mut Vec<u8>) {
-        // Text and numbers always have a JSON form.
+        // Serialising strings and numbers cannot fail.
         out.extend(serde_json::to_vec(self).unwrap_or_default());
         out.push(b'\n');
     }

@@ -14,7 +14,7 @@ pub const PIECE_BYTES: u32 = 512 * 1024;
 /// How many answers without progress an upload tolerates before it fails.
 const STALLS_MAX: u32 = 8;
 
-/// What is wrong with a local file, or missing in the store.
+/// An error with a local file, or data that is missing from the store.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct RemoteError(pub String);
@@ -26,11 +26,11 @@ pub trait Remote {
     fn call(&self, request: StoreRequest) -> impl Future<Output = Result<StoreResponse, Self::Error>>;
 
     /// Reports progress: `done` of `total` bytes have been transferred.
-    fn moved(&self, _done: u64, _total: u64) {}
+    fn report_progress(&self, _done: u64, _total: u64) {}
 }
 
 /// Makes one call to the store.
-pub async fn ask<R: Remote>(
+pub async fn call_store<R: Remote>(
     remote: &R,
     key: &StoreKey,
     offset: u64,
@@ -43,7 +43,7 @@ pub async fn ask<R: Remote>(
 pub async fn list<R: Remote>(remote: &R, key: &StoreKey) -> Result<Vec<StoreStream>, R::Error> {
     let mut all = Vec::new();
     loop {
-        let page = ask(remote, key, all.len() as u64, Verb::List(true)).await?;
+        let page = call_store(remote, key, all.len() as u64, Verb::List(true)).await?;
         let is_last = page.streams.is_empty();
         all.extend(page.streams);
         if is_last || all.len() as u64 >= page.length {
@@ -53,9 +53,14 @@ pub async fn list<R: Remote>(remote: &R, key: &StoreKey) -> Result<Vec<StoreStre
 }
 
 /// Reads up to one piece from `offset`. The stream must be at least `end` bytes long.
-pub async fn piece<R: Remote>(remote: &R, key: &StoreKey, offset: u64, end: u64) -> Result<Bytes, R::Error> {
+pub async fn read_piece<R: Remote>(
+    remote: &R,
+    key: &StoreKey,
+    offset: u64,
+    end: u64,
+) -> Result<Bytes, R::Error> {
     let bytes_max = u32::try_from(end - offset).unwrap_or(u32::MAX).min(PIECE_BYTES);
-    let data = ask(remote, key, offset, Verb::Read(bytes_max)).await?.data;
+    let data = call_store(remote, key, offset, Verb::Read(bytes_max)).await?.data;
     if data.is_empty() {
         let StoreKey { scope, file, .. } = key;
         return Err(
@@ -69,7 +74,7 @@ pub async fn piece<R: Remote>(remote: &R, key: &StoreKey, offset: u64, end: u64)
 pub async fn get<R: Remote>(remote: &R, key: &StoreKey, from: u64, end: u64) -> Result<Vec<u8>, R::Error> {
     let mut all = Vec::new();
     while from + (all.len() as u64) < end {
-        all.extend_from_slice(&piece(remote, key, from + all.len() as u64, end).await?);
+        all.extend_from_slice(&read_piece(remote, key, from + all.len() as u64, end).await?);
     }
     Ok(all)
 }
@@ -124,7 +129,7 @@ async fn send<R: Remote>(
             return Err(RemoteError(format!("the store is not saving the data sent for {}", key.file)).into());
         }
         offset = length;
-        remote.moved(offset.min(end), end);
+        remote.report_progress(offset.min(end), end);
     }
     Ok(())
 }
@@ -135,11 +140,11 @@ pub async fn download<R: Remote>(remote: &R, key: &StoreKey, path: &Path, end: u
         tokio::fs::OpenOptions::new().create(true).append(true).open(path).await.map_err(file_error(path))?;
     let mut offset = file.metadata().await.map_err(file_error(path))?.len();
     while offset < end {
-        let data = piece(remote, key, offset, end).await?;
+        let data = read_piece(remote, key, offset, end).await?;
         file.write_all(&data).await.map_err(file_error(path))?;
         file.flush().await.map_err(file_error(path))?;
         offset += data.len() as u64;
-        remote.moved(offset, end);
+        remote.report_progress(offset, end);
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Transfers checkpoints (snapshots of a session's files, as git packs) between a `Vault`, the local git repository that holds them, and
 //! the session store on the nodes.
 
-use stratavore_checkpoint::{History, Pack, Taken, Vault};
+use stratavore_checkpoint::{History, NewCheckpoint, Pack, Vault};
 
 use crate::names;
 use crate::remote::{self, Remote, RemoteError};
@@ -16,15 +16,20 @@ pub struct Trees<'a> {
 impl Trees<'_> {
     /// Lists the repository history that the store already has for the project.
     pub async fn histories<R: Remote>(self, remote: &R) -> Result<Vec<History>, R::Error> {
-        let all = remote::get_all(remote, &names::shared(self.project, names::HISTORY)).await?;
+        let all = remote::get_all(remote, &names::project_object(self.project, names::HISTORY)).await?;
         Ok(all.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect())
     }
 
     /// Stores the new packs first, and only then the history object that refers to them (rule S6 in docs/protocol.md). The local pack files
     /// are deleted, even after a failure.
-    pub async fn send<R: Remote>(self, remote: &R, vault: &Vault, taken: &Taken) -> Result<(), R::Error> {
+    pub async fn send<R: Remote>(
+        self,
+        remote: &R,
+        vault: &Vault,
+        checkpoint: &NewCheckpoint,
+    ) -> Result<(), R::Error> {
         let mut sent = Ok(());
-        for pack in &taken.new_packs {
+        for pack in &checkpoint.new_packs {
             let (key, path) = (names::pack(self.scope, self.project, pack), vault.pack_path(pack));
             if sent.is_ok() {
                 sent = remote::upload(remote, &key, &path, 0, pack.bytes).await;
@@ -32,11 +37,11 @@ impl Trees<'_> {
             tokio::fs::remove_file(path).await.ok();
         }
         sent?;
-        let Some(history) = &taken.history else { return Ok(()) };
+        let Some(history) = &checkpoint.history else { return Ok(()) };
         let content = serde_json::to_vec(history).map_err(|error| RemoteError(error.to_string()))?;
         remote::put(
             remote,
-            &names::shared(self.project, &names::by_content(names::HISTORY, &content)),
+            &names::project_object(self.project, &names::with_content_hash(names::HISTORY, &content)),
             &content,
         )
         .await
@@ -58,9 +63,11 @@ impl Trees<'_> {
     /// Whether the store has each of the packs completely.
     pub async fn has<R: Remote>(self, remote: &R, packs: &[Pack]) -> Result<bool, R::Error> {
         let mut stored = remote::list(remote, &names::object(self.scope, names::PACK)).await?;
-        stored.extend(remote::list(remote, &names::shared(self.project, names::PACK)).await?);
+        stored.extend(remote::list(remote, &names::project_object(self.project, names::PACK)).await?);
         Ok(packs.iter().all(|pack| {
-            stored.iter().any(|has| has.file == names::pack("", "", pack).file && has.length >= pack.bytes)
+            stored
+                .iter()
+                .any(|stream| stream.file == names::pack("", "", pack).file && stream.length >= pack.bytes)
         }))
     }
 }

@@ -1,9 +1,12 @@
-//! Combines waiting proposals into one Raft log entry, so that the cost of logging, replicating and applying an entry is paid once for
-//! all of them. The leader sends its own proposals through this module.
+//! Combines waiting proposals into one Raft log entry, called a *batch*, so that the cost of logging, replicating and applying an
+//! entry is paid once for all of them. Only the leader uses this module. The type `Entry` represents both a single proposal and a
+//! batch: a batch is an `Entry` whose command contains other `Entry` values. A *proposal* is a command that a *caller* has passed
+//! to [`Batcher::write`] to be replicated.
 //!
-//! An entry is *in flight* from when it is sent until its result is known. If no entry is in flight, a proposal is sent at once. If one
-//! is in flight, a second entry is sent only when enough proposals are waiting, because many small entries would cost more than they
-//! gain. Enough is a full batch, or half of the largest number of callers that have recently waited at the same time.
+//! A log entry is *in flight* from when it is sent to Raft until its result is known. If no entry is in flight, a proposal is
+//! sent at once. If one entry is in flight, a second is sent only when enough proposals are waiting, because many small entries
+//! are inefficient. The threshold is half of the recent peak number of concurrent callers, so that the callers are spread over
+//! two entries. It is never more than a full batch.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,23 +18,23 @@ use tokio::runtime;
 use tokio::sync::oneshot;
 
 use crate::client::concurrency::Concurrency;
-use crate::client::core::{Core, Written};
+use crate::client::core::{CommittedEntry, Core};
 use crate::client::handle::Applied;
-use crate::client::propose::applied_reply;
+use crate::client::propose::to_applied;
 use crate::error::ProposeError;
 use crate::record::{empty_batch, encode_batch};
 use crate::types::Command;
 
-/// Maximum entries in flight, not counting those that bypass batching. With two, one can be synced to disk while the previous one is
-/// being applied.
+/// Maximum entries in flight, not counting those that bypass batching. A limit of two lets one entry be synced to disk while the
+/// previous one is being applied.
 const IN_FLIGHT_MAX: usize = 2;
 
-/// Maximum proposals per entry. It is well below the limit of the `model` crate, because no caller gets its reply until the whole entry
-/// is applied.
+/// Maximum proposals per batch. The `model` crate allows much larger batches, but those would delay the replies: no caller gets
+/// its reply until the whole batch is applied.
 const BATCH_PROPOSALS_MAX: usize = 256;
 
-/// Maximum total size of the proposals in a batch: a quarter of the 1 MiB limit of an entry (rule P23 in docs/protocol.md). It is larger
-/// than any proposal that is batched, so the first waiting proposal always fits.
+/// Maximum total size of the proposals in a batch: a quarter of the 1 MiB limit of an entry (rule P23 in docs/protocol.md). It
+/// must exceed [`UNBATCHED_BYTES_MIN`], so that every waiting proposal fits in a batch.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// Proposals of this size or more bypass batching: they would gain nothing and delay others.
@@ -39,41 +42,42 @@ const UNBATCHED_BYTES_MIN: usize = 32 << 10;
 
 type ProposeResult = Result<Applied, ProposeError>;
 
-/// Batches and writes the proposals of this node while it leads. Cheap to clone.
+/// Batches and writes the proposals of this node while it is the leader. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Batcher {
     /// The running openraft instance.
     core: Core,
     runtime: runtime::Handle,
-    open_batch: Arc<Mutex<OpenBatch>>,
+    queue: Arc<Mutex<ProposalQueue>>,
 }
 
 /// The proposals that wait for the next entry, and the counts that decide when to send it.
 #[derive(Default)]
-struct OpenBatch {
+struct ProposalQueue {
     /// The number of entries in flight.
     in_flight: usize,
     waiting: VecDeque<Proposal>,
-    /// Counts proposals that are waiting or in flight.
+    /// Counts the callers whose proposals are waiting or in flight, and keeps the recent peak of that number.
     concurrency: Concurrency,
 }
 
-impl OpenBatch {
-    /// Counts a new caller. Returns true if nothing is in flight: the caller then sends its proposal at once, as an entry of its own.
+impl ProposalQueue {
+    /// Counts a new caller. Returns true if no entry was in flight. In that case the caller must send its proposal at once, as a
+    /// separate entry, which this method has already counted as in flight.
     fn add_caller(&mut self) -> bool {
         self.concurrency.add_caller();
-        let alone = self.in_flight == 0;
-        self.in_flight += usize::from(alone);
-        alone
+        let was_idle = self.in_flight == 0;
+        self.in_flight += usize::from(was_idle);
+        was_idle
     }
 
-    /// Removes and returns the proposals to send now as one entry, and counts that entry as in flight. The result is empty if too few are
-    /// waiting. The batcher calls this whenever a proposal arrives or an entry completes.
+    /// Removes and returns the proposals to send now as one entry, and counts that entry as in flight. The result is empty if too
+    /// few are waiting. The batcher calls this whenever a proposal arrives or an entry completes.
     fn take_ready(&mut self) -> Vec<Proposal> {
         let batch_size_min = self.concurrency.callers_per_batch(IN_FLIGHT_MAX).min(BATCH_PROPOSALS_MAX);
-        let due =
+        let should_send =
             self.in_flight == 0 || (self.in_flight < IN_FLIGHT_MAX && self.waiting.len() >= batch_size_min);
-        let to_send = if due { take_batch(&mut self.waiting) } else { Vec::new() };
+        let to_send = if should_send { take_batch(&mut self.waiting) } else { Vec::new() };
         self.in_flight += usize::from(!to_send.is_empty());
         to_send
     }
@@ -85,15 +89,16 @@ impl OpenBatch {
     }
 }
 
-/// One caller's request that waits to be written.
+/// A proposal that waits to be written.
 struct Proposal {
     entry: Entry,
     /// `entry` in its encoded form.
     bytes: Bytes,
-    reply_channel: oneshot::Sender<ProposeResult>,
+    reply_sender: oneshot::Sender<ProposeResult>,
 }
 
-/// Stands for one of the at most [`IN_FLIGHT_MAX`] entries in flight. Dropping it marks the entry as complete, and may send the next one.
+/// A guard that exists while an entry is in flight. Dropping it marks the entry as complete, and sends the next entry if that is
+/// ready.
 struct InFlightSlot {
     batcher: Batcher,
     proposal_count: usize,
@@ -102,9 +107,9 @@ struct InFlightSlot {
 impl Drop for InFlightSlot {
     fn drop(&mut self) {
         let to_send = {
-            let mut open_batch = self.batcher.lock();
-            open_batch.complete_entry(self.proposal_count);
-            open_batch.take_ready()
+            let mut queue = self.batcher.lock();
+            queue.complete_entry(self.proposal_count);
+            queue.take_ready()
         };
         self.batcher.send(to_send);
     }
@@ -112,10 +117,10 @@ impl Drop for InFlightSlot {
 
 /// Removes and returns the oldest waiting proposals, as many as fit in one batch.
 fn take_batch(waiting: &mut VecDeque<Proposal>) -> Vec<Proposal> {
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     let fits = |proposal: &&Proposal| {
-        bytes += proposal.bytes.len();
-        bytes <= BATCH_BYTES_MAX
+        total_bytes += proposal.bytes.len();
+        total_bytes <= BATCH_BYTES_MAX
     };
     let count = waiting.iter().take(BATCH_PROPOSALS_MAX).take_while(fits).count();
     waiting.drain(..count).collect()
@@ -123,45 +128,48 @@ fn take_batch(waiting: &mut VecDeque<Proposal>) -> Vec<Proposal> {
 
 impl Batcher {
     pub(crate) fn new(core: Core) -> Self {
-        Self { core, runtime: runtime::Handle::current(), open_batch: Arc::default() }
+        Self { core, runtime: runtime::Handle::current(), queue: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, OpenBatch> {
-        self.open_batch.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, ProposalQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replicates an entry, and fails unless this node is the leader. Three kinds of entry bypass batching: a large entry, a batch, and
-    /// an entry with `term` set. The last kind is valid only in that Raft term, and the term is checked for a log entry as a whole (rule
-    /// P7).
+    /// Replicates `entry`, whose encoded form is `bytes`. Fails unless this node is the leader.
+    ///
+    /// Three kinds of entry bypass batching: a large entry, an entry that is already a batch, and an entry with `term` set. The
+    /// last kind is valid only in that Raft term. It cannot share a log entry, because the term is checked only for a log entry
+    /// as a whole (rule P7).
     pub(crate) async fn write(&self, entry: Entry, bytes: Bytes) -> ProposeResult {
-        let unbatchable = entry.term.is_some() || matches!(entry.command, ModelCommand::Batch(_));
-        if unbatchable || bytes.len() >= UNBATCHED_BYTES_MIN {
+        let is_unbatchable = entry.term.is_some() || matches!(entry.command, ModelCommand::Batch(_));
+        if is_unbatchable || bytes.len() >= UNBATCHED_BYTES_MIN {
             return self.write_alone(entry, bytes).await;
         }
-        match self.slot_or_enqueue(entry, bytes) {
+        match self.take_slot_or_enqueue(entry, bytes) {
+            // `_slot` keeps the entry counted as in flight until the write has finished.
             Ok((_slot, entry, bytes)) => self.write_alone(entry, bytes).await,
-            // The sender is only dropped unused when the runtime shuts down.
+            // The channel closes without a reply only when the runtime shuts down.
             Err(reply_receiver) => {
                 reply_receiver.await.unwrap_or_else(|_| Err(ProposeError::Stopped("shutting down".into())))
             }
         }
     }
 
-    /// If nothing is in flight, returns `Ok` with a slot, and the caller writes the proposal itself. Otherwise queues the proposal and
-    /// returns `Err` with the receiver for its reply; that is not a failure.
-    fn slot_or_enqueue(
+    /// If nothing is in flight, returns `Ok` with a slot, and the caller writes the proposal itself. Otherwise queues the
+    /// proposal and returns `Err` with the receiver for its reply; that is not a failure.
+    fn take_slot_or_enqueue(
         &self,
         entry: Entry,
         bytes: Bytes,
     ) -> Result<(InFlightSlot, Entry, Bytes), oneshot::Receiver<ProposeResult>> {
-        let (reply_channel, reply_receiver) = oneshot::channel();
+        let (reply_sender, reply_receiver) = oneshot::channel();
         let to_send = {
-            let mut open_batch = self.lock();
-            if open_batch.add_caller() {
+            let mut queue = self.lock();
+            if queue.add_caller() {
                 return Ok((InFlightSlot { batcher: self.clone(), proposal_count: 1 }, entry, bytes));
             }
-            open_batch.waiting.push_back(Proposal { entry, bytes, reply_channel });
-            open_batch.take_ready()
+            queue.waiting.push_back(Proposal { entry, bytes, reply_sender });
+            queue.take_ready()
         };
         self.send(to_send);
         Err(reply_receiver)
@@ -177,39 +185,42 @@ impl Batcher {
 
     /// Writes one proposal as a log entry of its own.
     async fn write_alone(&self, entry: Entry, bytes: Bytes) -> ProposeResult {
-        let Written { id, reply } =
+        let CommittedEntry { id, reply } =
             self.core.write(Command { bytes, decoded: Some(Arc::new(entry)) }).await?;
-        applied_reply(&id, reply)
+        to_applied(&id, reply)
     }
 
     /// Writes proposals taken from the queue, as a batch if there are several, and answers their callers.
     async fn write_queued(self, slot: InFlightSlot, mut proposals: Vec<Proposal>) {
         // Skip proposals whose callers gave up before the write.
-        proposals.retain(|proposal| !proposal.reply_channel.is_closed());
+        proposals.retain(|proposal| !proposal.reply_sender.is_closed());
         if proposals.len() > 1 {
             return self.write_batch(slot, proposals).await;
         }
-        for Proposal { entry, bytes, reply_channel } in proposals {
-            drop(reply_channel.send(self.write_alone(entry, bytes).await));
+        for Proposal { entry, bytes, reply_sender } in proposals {
+            drop(reply_sender.send(self.write_alone(entry, bytes).await));
         }
     }
 
     /// Writes several proposals as one batch entry, and gives each caller its own reply or the common error.
     async fn write_batch(self, slot: InFlightSlot, proposals: Vec<Proposal>) {
-        // The batch's timestamp comes from the leader's clock or, if none is set, from its newest proposal.
+        // The batch's timestamp (the field `at`) comes from the leader's clock. If `core` has not been given a clock, the
+        // timestamp of the newest proposal is used.
         let newest_time = proposals.iter().map(|proposal| proposal.entry.at).max().unwrap_or_default();
-        let at = self.core.clock_time().unwrap_or(newest_time);
-        let bytes = encode_batch(at, proposals.iter().map(|proposal| &proposal.bytes));
+        let timestamp = self.core.clock_time().unwrap_or(newest_time);
+        let bytes = encode_batch(timestamp, proposals.iter().map(|proposal| &proposal.bytes));
         let (entries, waiters): (Vec<_>, Vec<_>) =
-            proposals.into_iter().map(|proposal| (proposal.entry, proposal.reply_channel)).unzip();
-        let entry = Entry { command: ModelCommand::Batch(entries), ..empty_batch(at) };
-        let written = self.core.write(Command { bytes, decoded: Some(Arc::new(entry)) }).await;
+            proposals.into_iter().map(|proposal| (proposal.entry, proposal.reply_sender)).unzip();
+        let entry = Entry { command: ModelCommand::Batch(entries), ..empty_batch(timestamp) };
+        let write_result = self.core.write(Command { bytes, decoded: Some(Arc::new(entry)) }).await;
         // Free the slot first, so that the next entry need not wait until these callers are answered.
         drop(slot);
-        match written {
-            Ok(Written { id, reply: Some(Reply::Batch(replies)) }) if replies.len() == waiters.len() => {
+        match write_result {
+            Ok(CommittedEntry { id, reply: Some(Reply::Batch(replies)) })
+                if replies.len() == waiters.len() =>
+            {
                 for (waiter, reply) in waiters.into_iter().zip(replies) {
-                    drop(waiter.send(applied_reply(&id, Some(reply))));
+                    drop(waiter.send(to_applied(&id, Some(reply))));
                 }
             }
             other => {
@@ -229,68 +240,71 @@ mod tests {
 
     use super::*;
     use crate::record::encode_entry;
-    use crate::tests::three_nodes::{Node, TIMEOUT, project};
+    // `create_project_entry(n)` returns an entry that creates a project named `p<n>`.
+    use crate::tests::three_nodes::{Node, TIMEOUT, create_project_entry};
 
-    /// Lets `callers` more callers arrive; returns the number of proposals in each entry that is sent as a result.
-    fn arrive(open_batch: &mut OpenBatch, callers: usize) -> Vec<usize> {
-        let mut to_send = Vec::new();
+    /// Simulates `callers` new callers with one proposal each. Returns the number of proposals in each entry that is sent as a
+    /// result.
+    fn add_callers(queue: &mut ProposalQueue, callers: usize) -> Vec<usize> {
+        let mut sent_sizes = Vec::new();
         for _ in 0..callers {
-            if open_batch.add_caller() {
-                to_send.push(1);
+            if queue.add_caller() {
+                sent_sizes.push(1);
                 continue;
             }
-            let (entry, reply_channel) = (empty_batch(model::Millis(0)), oneshot::channel().0);
-            open_batch.waiting.push_back(Proposal { entry, bytes: Bytes::new(), reply_channel });
-            to_send.push(open_batch.take_ready().len());
+            let (entry, reply_sender) = (empty_batch(model::Millis(0)), oneshot::channel().0);
+            queue.waiting.push_back(Proposal { entry, bytes: Bytes::new(), reply_sender });
+            sent_sizes.push(queue.take_ready().len());
         }
-        to_send.retain(|count| *count > 0);
-        to_send
+        sent_sizes.retain(|count| *count > 0);
+        sent_sizes
     }
 
     /// Completes an entry; returns the number of proposals that are sent as a result.
-    fn complete(open_batch: &mut OpenBatch, proposal_count: usize) -> usize {
-        open_batch.complete_entry(proposal_count);
-        open_batch.take_ready().len()
+    fn complete(queue: &mut ProposalQueue, proposal_count: usize) -> usize {
+        queue.complete_entry(proposal_count);
+        queue.take_ready().len()
     }
 
     #[test]
     fn proposals_of_two_callers_are_sent_at_once() {
-        let mut open_batch = OpenBatch::default();
+        let mut queue = ProposalQueue::default();
         for _ in 0..3 {
-            assert_eq!(arrive(&mut open_batch, 2), [1, 1]);
-            assert_eq!((complete(&mut open_batch, 1), complete(&mut open_batch, 1)), (0, 0));
+            assert_eq!(add_callers(&mut queue, 2), [1, 1]);
+            assert_eq!((complete(&mut queue, 1), complete(&mut queue, 1)), (0, 0));
         }
     }
 
     #[test]
     fn proposals_of_many_callers_form_two_large_entries_and_none_is_lost() {
-        let mut open_batch = OpenBatch::default();
-        arrive(&mut open_batch, 64);
-        let (mut in_flight, mut entries) = (VecDeque::from([1, 1]), 0);
-        // The first two proposals were sent at once.
+        let mut queue = ProposalQueue::default();
+        add_callers(&mut queue, 64);
+        // `in_flight` holds the number of proposals in each entry in flight. The first two proposals were sent at once, and the
+        // other 62 are queued.
+        let (mut in_flight, mut completed_entries) = (VecDeque::from([1, 1]), 0);
         let mut queued = 62;
-        while entries < 100 {
+        while completed_entries < 100 {
             // The oldest entry completes, and each of its callers makes a new proposal.
             let Some(proposal_count) = in_flight.pop_front() else {
                 panic!("{queued} proposals wait and no entry is in flight")
             };
-            let mut to_send = vec![complete(&mut open_batch, proposal_count)];
-            to_send.extend(arrive(&mut open_batch, proposal_count));
-            in_flight.extend(to_send.into_iter().filter(|count| *count > 0));
-            queued = open_batch.waiting.len();
-            entries += 1;
+            let mut sent_sizes = vec![complete(&mut queue, proposal_count)];
+            sent_sizes.extend(add_callers(&mut queue, proposal_count));
+            in_flight.extend(sent_sizes.into_iter().filter(|count| *count > 0));
+            queued = queue.waiting.len();
+            completed_entries += 1;
         }
         assert_eq!(in_flight.iter().sum::<usize>() + queued, 64);
         assert!(in_flight.iter().all(|proposal_count| *proposal_count >= 20), "{in_flight:?}");
     }
 
-    /// Returns a leader with one entry in flight, which completes when the slot is dropped. The recent peak of callers is set so high
-    /// that the batcher sends no second entry before then.
+    /// Returns a leader with one entry in flight, which completes when the slot is dropped. Until then the batcher sends no
+    /// second entry, because the recent peak of callers is set very high.
     async fn busy_leader() -> (Node, Batcher, InFlightSlot) {
         let node = Node::start(1).await;
         let batcher = Batcher::new(node.handle().core().clone());
         batcher.lock().concurrency.peak = IN_FLIGHT_MAX * BATCH_PROPOSALS_MAX;
-        let started = batcher.slot_or_enqueue(project(0), Bytes::new()).ok();
+        let started = batcher.take_slot_or_enqueue(create_project_entry(0), Bytes::new()).ok();
         let (slot, ..) = started.expect("no entry is in flight");
         (node, batcher, slot)
     }
@@ -303,14 +317,14 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn p7_term_bound_entries_and_batches_bypass_batching() {
         let (node, batcher, _slot) = busy_leader().await;
-        // `project(n)` is an entry that creates the project `pN`.
-        let term_bound = Entry { term: Some(node.handle().metrics().term), ..project(1) };
-        let batch =
-            Entry { command: ModelCommand::Batch(vec![project(2)]), ..empty_batch(model::Millis(1000)) };
+        let term_bound = Entry { term: Some(node.handle().metrics().term), ..create_project_entry(1) };
+        let batch = Entry {
+            command: ModelCommand::Batch(vec![create_project_entry(2)]),
+            ..empty_batch(model::Millis(1000))
+        };
         for entry in [term_bound, batch] {
-            let result = timeout(TIMEOUT, write(&batcher, entry))
-                .await
-                .expect("it is sent without waiting for a batch");
+            let result =
+                timeout(TIMEOUT, write(&batcher, entry)).await.expect("the entry should bypass the queue");
             assert!(result.unwrap().reply.rejected().is_none());
         }
     }
@@ -318,12 +332,15 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_proposal_cancelled_before_it_is_sent_is_not_written() {
         let (node, batcher, slot) = busy_leader().await;
-        let [mut given_up, mut kept] = [1, 2].map(|n| Box::pin(write(&batcher, project(n))));
-        assert!((&mut given_up).now_or_never().is_none() && (&mut kept).now_or_never().is_none());
-        drop((given_up, slot));
-        timeout(TIMEOUT, kept).await.expect("it is sent now").unwrap();
-        let written =
+        let [mut cancelled, mut kept] = [1, 2].map(|n| Box::pin(write(&batcher, create_project_entry(n))));
+        assert!((&mut cancelled).now_or_never().is_none() && (&mut kept).now_or_never().is_none());
+        drop((cancelled, slot));
+        timeout(TIMEOUT, kept)
+            .await
+            .expect("the remaining proposal should be sent once the slot is free")
+            .unwrap();
+        let project_exists =
             |name: &str| node.handle().read(|state| state.project(&name.parse().unwrap()).is_some());
-        assert!(written("p2") && !written("p1"));
+        assert!(project_exists("p2") && !project_exists("p1"));
     }
 }

@@ -1,8 +1,10 @@
 //! Linearizable reads on any node, and tracking of how recently this node's state was confirmed.
 //!
-//! The state is *confirmed* when the leader has checked with a quorum what is committed, and this node has applied all of it. It is
-//! *fresh* for two seconds afterwards. The node uses this to stop acting on an outdated state when it is cut off (rule P17 in
-//! docs/protocol.md).
+//! This node's copy of the replicated state is *confirmed* when the leader has checked with a quorum which log entries are
+//! committed, and this node has applied them all. The state is *fresh* for two seconds from the start of that check. A node that
+//! is cut off from the cluster loses freshness, and so stops acting on an outdated state (rule P17 in docs/protocol.md).
+//!
+//! A *host* is a machine that connects to one of the Raft nodes and runs commands for the cluster.
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,91 +18,96 @@ use crate::client::handle::{Handle, Shared};
 use crate::client::propose::LEADER_TIMEOUT;
 use crate::error::ReadError;
 
-/// How long a read waits for a quorum and for the local apply.
+/// How long a read waits for a quorum and for this node to apply the committed entries.
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Pause between two checks for a leader.
-const READ_RETRY: Duration = Duration::from_millis(20);
+/// The longest pause before a failed confirmation is retried.
+const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long a confirmation counts as fresh. Without a fresh one, a node serves no secrets, opens no terminals and sends no commands to
-/// hosts.
+/// How long a confirmation counts as fresh. Without a fresh one, a node hands out no stored secrets, connects no user to a
+/// command's terminal, and sends no instructions to hosts.
 pub const FRESHNESS_PERIOD: Duration = Duration::from_secs(2);
 
-/// How often the state is confirmed in the background. This gives four attempts, of one message each, within [`FRESHNESS_PERIOD`].
+/// How often the state is confirmed in the background. This allows four attempts within [`FRESHNESS_PERIOD`]. Each attempt costs
+/// one message.
 const CONFIRM_PERIOD: Duration = Duration::from_millis(500);
 
-/// After this many maximum election timeouts without a confirmation, the node counts as cut off and advises its agents to connect to
-/// other nodes.
-const CONTACT_TIMEOUTS: u32 = 3;
+/// After this many maximum election timeouts without a confirmation, the node counts as cut off. It then advises the hosts that
+/// are connected to it to switch to other nodes.
+const CUT_OFF_AFTER_TIMEOUTS: u32 = 3;
 
 /// When this node's state was last confirmed.
 #[derive(Debug)]
 pub(crate) struct LastConfirmation {
-    /// When this node started.
-    opened: Instant,
-    /// Microseconds from `opened` to the last confirmation, plus one; 0 if there was none.
-    newest: AtomicU64,
-    /// The maximum election timeout.
-    election_max: Duration,
+    node_started_at: Instant,
+    /// Microseconds from `node_started_at` to the last confirmation, plus one; 0 if there was none.
+    micros_plus_one: AtomicU64,
+    election_timeout_max: Duration,
 }
 
 impl LastConfirmation {
-    pub(crate) fn new(election_max: Duration) -> Self {
-        Self { opened: Instant::now(), newest: AtomicU64::new(0), election_max }
+    pub(crate) fn new(election_timeout_max: Duration) -> Self {
+        Self { node_started_at: Instant::now(), micros_plus_one: AtomicU64::new(0), election_timeout_max }
     }
 
     /// Records a successful confirmation that began at `began`.
-    fn advance(&self, began: Instant) {
-        let micros = began.saturating_duration_since(self.opened).as_micros();
-        self.newest.fetch_max(u64::try_from(micros).unwrap_or(u64::MAX).saturating_add(1), Ordering::SeqCst);
+    fn record(&self, began: Instant) {
+        let micros = began.saturating_duration_since(self.node_started_at).as_micros();
+        self.micros_plus_one
+            .fetch_max(u64::try_from(micros).unwrap_or(u64::MAX).saturating_add(1), Ordering::SeqCst);
     }
 
     fn get(&self) -> Option<Instant> {
-        let micros = self.newest.load(Ordering::SeqCst).checked_sub(1)?;
-        Some(self.opened + Duration::from_micros(micros))
+        let micros = self.micros_plus_one.load(Ordering::SeqCst).checked_sub(1)?;
+        Some(self.node_started_at + Duration::from_micros(micros))
     }
 }
 
 impl Handle {
-    /// Asks the leader to confirm with a quorum what is committed, then waits until this node has applied that. A following
-    /// [`Self::read`] is linearizable. Works on every node. Concurrent calls share a confirmation round, but never one that began before
-    /// the call. Returns the index that it waited for.
+    /// Asks the leader to check with a quorum which entries are committed, then waits until this node has applied them. A call of
+    /// [`Self::read`] after this one is linearizable. Works on every node. Concurrent calls can share one check, but a call never
+    /// relies on a check that began before it. Returns the log index that it waited for.
     ///
     /// # Errors
-    /// When no leader is found, or no quorum answers within seconds.
+    /// Fails if no leader is found, or if no quorum answers within a few seconds.
     pub async fn linearize(&self) -> Result<u64, ReadError> {
         let began = Instant::now();
-        let index = match tokio::time::timeout(READ_TIMEOUT, self.confirm()).await {
+        let index = match tokio::time::timeout(READ_TIMEOUT, self.confirm_with_retries()).await {
             Ok(result) => result?,
             Err(_) => {
                 let waited = READ_TIMEOUT.as_secs();
                 return Err(ReadError::Unavailable(format!("no answer within {waited} s")));
             }
         };
-        self.shared.confirmed.advance(began);
+        self.shared.last_confirmation.record(began);
         Ok(index)
     }
 
-    /// Confirms with a quorum that this node is the leader, in a round that begins after the call, and waits until everything committed
-    /// earlier is applied here. The leader must call this before it renews a host's lease (rule P5). [`Self::linearize`] is not enough
-    /// for that, because it also succeeds when another node has become leader.
+    /// Checks with a quorum that this node is the leader, and waits until everything committed earlier is applied here. The check
+    /// begins after the call.
+    ///
+    /// A host's *lease* is the time for which the host counts as present. Only the leader may renew a lease, so a node must call
+    /// this function before it renews one (rule P5). [`Self::linearize`] is not enough for that, because it also succeeds when
+    /// another node has become leader.
     ///
     /// # Errors
-    /// When this node does not lead, or no quorum answers within its lease.
+    /// Fails if this node is not the leader, or if no quorum answers in time.
     pub async fn confirm_leadership(&self) -> Result<u64, ReadError> {
         let began = Instant::now();
-        let index = self.shared.read_rounds.confirm().await?;
-        self.shared.confirmed.advance(began);
+        // `read_rounds` lets concurrent callers share one check with the quorum.
+        let index = self.shared.read_rounds.confirm_leadership_and_wait().await?;
+        self.shared.last_confirmation.record(began);
         Ok(index)
     }
 
     /// Does the work of [`Self::linearize`], and retries while the leader changes.
-    async fn confirm(&self) -> Result<u64, ReadError> {
+    async fn confirm_with_retries(&self) -> Result<u64, ReadError> {
         let core = &self.shared.core;
         let deadline = Instant::now() + LEADER_TIMEOUT;
-        // The leader that the previous attempt's error named.
+        // The leader according to the previous attempt's error.
         let mut hint = None;
-        // Unlike some proposals, a read is not tied to one Raft term, so it may wait for an election.
+        // `term_bound` is for writes that are valid only in one Raft term, and therefore must not wait for an election. A read
+        // can wait.
         let term_bound = false;
         loop {
             let Some(leader) = self.wait_for_leader(hint.take(), term_bound, deadline).await else {
@@ -110,7 +117,7 @@ impl Handle {
                 });
             };
             let error = if leader == core.id() {
-                match self.shared.read_rounds.confirm().await {
+                match self.shared.read_rounds.confirm_leadership_and_wait().await {
                     Ok(index) => return Ok(index),
                     Err(error) => error,
                 }
@@ -126,17 +133,18 @@ impl Handle {
                 ReadError::NotLeader { leader: named } => hint = named.filter(|named| *named != leader),
                 ReadError::Unavailable(_) => {}
             }
-            self.wait_for_leader_change(READ_RETRY).await;
+            self.wait_for_leader_change(READ_RETRY_PAUSE).await;
         }
     }
 
-    /// Asks the leader for the index that a read must wait for. A read changes nothing, so the caller may retry after any error.
+    /// Asks the leader for the index that a read must wait for. A read changes nothing, so the caller can safely retry after any
+    /// error.
     async fn read_index_from(&self, leader: stratavore_model::NodeId) -> Result<u64, ReadError> {
         let Some(member) = self.member(leader) else {
             return Err(ReadError::NotLeader { leader: None });
         };
-        match self.shared.forwarder.read(leader, &member).await {
-            ForwardResult::Read { index, member: is_still_member } => {
+        match self.shared.forwarder.read_index(leader, &member).await {
+            ForwardResult::ReadConfirmed { index, is_member: is_still_member } => {
                 // The leader also says whether this node still belongs to the cluster.
                 if !is_still_member {
                     self.shared.removed.send_replace(true);
@@ -156,49 +164,49 @@ impl Handle {
 
     /// Waits until this node has applied `index`.
     async fn wait_until_applied(&self, index: u64) -> Result<u64, ReadError> {
-        let mut applied = self.applied();
+        let mut applied = self.subscribe_to_applied_index();
         match applied.wait_for(|applied| *applied >= index).await {
             Ok(_) => Ok(index),
-            Err(_) => Err(ReadError::Stopped("the state is closing".into())),
+            Err(_) => Err(ReadError::Stopped("the state machine is shutting down".into())),
         }
     }
 
-    /// The time at which the last successful confirmation began; `None` before the first. A background task confirms twice a second. The
-    /// leader of a single-node cluster is always confirmed.
+    /// The time at which the last successful confirmation began; `None` before the first. A background task confirms twice a
+    /// second. The leader of a single-node cluster is always confirmed.
     #[must_use]
-    pub fn confirmed(&self) -> Option<Instant> {
+    pub fn last_quorum_confirmation(&self) -> Option<Instant> {
         if self.shared.core.leads_alone() {
             return Some(Instant::now());
         }
-        self.shared.confirmed.get()
+        self.shared.last_confirmation.get()
     }
 
     /// Whether this node's state was confirmed within [`FRESHNESS_PERIOD`].
     #[must_use]
     pub fn is_fresh(&self) -> bool {
-        self.confirmed().is_some_and(|confirmed| confirmed.elapsed() < FRESHNESS_PERIOD)
+        self.last_quorum_confirmation().is_some_and(|confirmed| confirmed.elapsed() < FRESHNESS_PERIOD)
     }
 
     /// Whether three maximum election timeouts have passed since the last confirmation, or since the start if there was none.
     #[must_use]
-    pub fn out_of_contact(&self) -> bool {
-        self.since_confirmed() > CONTACT_TIMEOUTS * self.shared.confirmed.election_max
+    pub fn is_cut_off(&self) -> bool {
+        self.since_confirmed() > CUT_OFF_AFTER_TIMEOUTS * self.shared.last_confirmation.election_timeout_max
     }
 
     /// Time since a leader confirmed this node's state, or since the node started.
     pub(crate) fn since_confirmed(&self) -> Duration {
-        self.confirmed().unwrap_or(self.shared.confirmed.opened).elapsed()
+        self.last_quorum_confirmation().unwrap_or(self.shared.last_confirmation.node_started_at).elapsed()
     }
 }
 
-/// Keeps [`Handle::confirmed`] fresh while there are other nodes. Sleeps while this node leads alone, so that an idle single-node
-/// cluster does not wake up needlessly.
+/// Keeps this node's state fresh by confirming it regularly. Sleeps while this node leads a single-node cluster, so that an idle
+/// node does not wake up needlessly.
 pub(crate) async fn keep_fresh(shared: Weak<Shared>) {
     let Some(raft) = shared.upgrade().map(|shared| shared.core.raft.clone()) else { return };
     let mut metrics = raft.metrics();
     loop {
-        let alone = leads_alone(&metrics.borrow_watched());
-        if alone {
+        let is_only_node = leads_alone(&metrics.borrow_watched());
+        if is_only_node {
             if metrics.changed().await.is_err() {
                 return;
             }
@@ -211,7 +219,8 @@ pub(crate) async fn keep_fresh(shared: Weak<Shared>) {
 }
 
 async fn confirm_if_due(handle: Handle) {
-    let due = handle.shared.confirmed.get().is_none_or(|confirmed| confirmed.elapsed() >= CONFIRM_PERIOD);
+    let due =
+        handle.shared.last_confirmation.get().is_none_or(|confirmed| confirmed.elapsed() >= CONFIRM_PERIOD);
     if due && let Err(error) = handle.linearize().await {
         tracing::debug!(%error, "this node's state was not confirmed");
     }

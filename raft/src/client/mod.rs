@@ -1,4 +1,5 @@
-//! The path of proposals and linearizable reads from a caller on any node to the leader.
+//! Lets a caller on any node propose changes to the Raft log, and make linearizable reads. Both need the leader, so the other
+//! nodes forward their requests to it.
 
 pub(crate) mod batcher;
 pub(crate) mod concurrency;

@@ -1,23 +1,29 @@
-//! Detects a read of the state inside another read. A waiting writer has priority on the state's lock, so the node deadlocks if an entry
-//! is applied between the two reads. That happens too rarely for tests to find it, so debug builds panic on every nested read.
+//! Detects when a thread takes the read lock on the replicated state while it already holds that lock.
+//!
+//! A waiting writer has priority over new readers. If a writer starts to wait between the two reads, in order to apply a Raft log
+//! entry, the thread and the writer deadlock. That happens too rarely for tests to find it, so debug builds panic on every nested
+//! read.
 
 use std::cell::Cell;
 
-thread_local!(static READING: Cell<bool> = const { Cell::new(false) });
+thread_local!(static IS_READING: Cell<bool> = const { Cell::new(false) });
 
-/// Marks this thread as holding the state's read lock until it is dropped.
+/// While this guard exists, the thread is marked as holding the read lock.
 pub(super) struct NestedReadGuard;
 
 impl NestedReadGuard {
     pub(super) fn begin() -> Self {
-        let is_nested = READING.replace(true);
-        debug_assert!(!is_nested, "the state is read within a read of it, which can deadlock");
+        let is_nested = IS_READING.replace(true);
+        debug_assert!(
+            !is_nested,
+            "this thread already holds the state's read lock; taking it again can deadlock"
+        );
         Self
     }
 }
 
 impl Drop for NestedReadGuard {
     fn drop(&mut self) {
-        READING.set(false);
+        IS_READING.set(false);
     }
 }

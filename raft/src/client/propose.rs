@@ -1,8 +1,8 @@
-//! Proposals on any node. The leader writes them to its log, and other nodes forward them to the leader.
+//! Proposes Raft log entries from any node. The leader writes a proposal to its log, and other nodes forward it to the leader.
 //!
-//! An entry with `term` set is *term-bound*: one of the leader's background tasks decided it, and it is valid only in that Raft term.
-//! Such an entry is never forwarded (rule P7 in docs/protocol.md). Every other entry gets its timestamp from the leader's clock (rule
-//! P4).
+//! An entry with `term` set is *term-bound*: one of the leader's background tasks created it, and it is valid only in that Raft
+//! term. Such an entry is never forwarded (rule P7 in docs/protocol.md). Every other entry gets its timestamp from the leader's
+//! clock (rule P4).
 
 use std::time::{Duration, Instant};
 
@@ -23,23 +23,29 @@ pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to look for a leader that accepts a proposal: the time of two elections at the default timings.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause between two attempts to reach the leader. A change of leader ends the pause early. It is short because a planned leadership
-/// transfer takes only a few round trips.
-const LEADER_RETRY: Duration = Duration::from_millis(5);
+/// Pause between two attempts to reach the leader. The pause is short because a planned leadership transfer takes only a few
+/// round trips. If the leader changes, the next attempt starts at once.
+const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long to wait for the previous leader's answer once another node is known to lead. The previous leader may be cut off, and callers
-/// can safely retry with the same request id.
+/// How long to wait for the previous leader's answer once another node is known to lead. The wait is short because the previous
+/// leader might be unreachable. Giving up is safe: a caller that retries with the same request id cannot make the entry take
+/// effect twice.
 const DEPOSED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The timestamp for an entry: `leader_time` if there is one, otherwise `proposer_time`. A term-bound entry keeps `proposer_time`, which
-/// is the leader's time at the decision. If the entry were applied with an earlier time, it could be refused and decided again forever.
+/// Chooses an entry's timestamp. This is normally `leader_time`, the time on the leader's clock. A node supplies that clock with
+/// [`Handle::set_leader_clock`]. Until then, `leader_time` is `None`, and the entry keeps `proposer_time`, the timestamp with
+/// which it was created.
+///
+/// A term-bound entry always keeps `proposer_time`, because the background task based its decision on that time. If `leader_time`
+/// were earlier, the state machine might refuse the entry as premature, and the task would propose it again and again.
 fn entry_time(proposer_time: Millis, term_bound: bool, leader_time: Option<Millis>) -> Millis {
     leader_time.filter(|_| !term_bound).unwrap_or(proposer_time)
 }
 
 /// Sets the timestamp of `entry` to `leader_time`, unless the entry is term-bound. The parts of a batch are stamped too,
-/// because another node may have created them, and below cluster version 6 each part is applied with its own timestamp.
-pub fn stamp(entry: &mut Entry, leader_time: Option<Millis>) {
+/// since they might carry the time of another node's clock. That matters only before cluster version 6. From that version on,
+/// the state machine uses the batch's timestamp for every part.
+pub fn set_entry_timestamp(entry: &mut Entry, leader_time: Option<Millis>) {
     entry.at = entry_time(entry.at, entry.term.is_some(), leader_time);
     if let Command::Batch(parts) = &mut entry.command {
         for part in parts {
@@ -58,40 +64,46 @@ enum AttemptError {
 impl Handle {
     /// Replicates `entry`, and returns its reply once it is committed and applied on this node.
     ///
-    /// This works on every node. A node that is not the leader forwards the entry, unless it is term-bound, and takes the reply from
-    /// applying the entry itself. The search for a leader lasts at most five seconds. Concurrent proposals share disk syncs. Cancelling
-    /// the future does not withdraw the proposal. The entry's events can be read once [`Self::applied`] has reached its index.
+    /// This works on every node. A node that is not the leader forwards the entry, unless the entry is term-bound. The reply
+    /// always comes from this node's own state machine. The search for a leader lasts at most five seconds. Concurrent proposals
+    /// share disk syncs. Cancelling the future does not withdraw the proposal. The events that the entry causes can be read once
+    /// [`Self::applied`] has reached the entry's index.
     ///
     /// # Errors
     /// After [`ProposeError::NotLeader`], [`ProposeError::Refused`] and [`ProposeError::TooLarge`], nothing was written. After
-    /// [`ProposeError::Unknown`], the entry may have been written.
+    /// [`ProposeError::Unknown`], the entry might have been written.
     pub async fn propose(&self, mut entry: Entry) -> Result<Applied, ProposeError> {
         let started = Instant::now();
         // This timestamp is final if this node leads. Otherwise the leader replaces it.
-        stamp(&mut entry, self.shared.core.clock_time());
+        set_entry_timestamp(&mut entry, self.shared.core.clock_time());
         let bytes = encode_entry(&entry);
         if bytes.len() > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: bytes.len(), max: ENTRY_BYTES_MAX });
         }
-        let _permit = self.permit().await?;
-        let outcome = tokio::time::timeout(PROPOSE_TIMEOUT, self.route(entry, bytes)).await;
+        let _permit = self.acquire_permit().await?;
+        let outcome = tokio::time::timeout(PROPOSE_TIMEOUT, self.deliver_to_leader(entry, bytes)).await;
         let applied = outcome.unwrap_or_else(|_| {
             Err(ProposeError::Unknown(format!("no commit within {} s", PROPOSE_TIMEOUT.as_secs())))
         })?;
-        self.shared.counters.commit.observe(started.elapsed());
+        self.shared.counters.commit_latency.observe(started.elapsed());
         Ok(applied)
     }
 
-    /// A permit for one proposal in flight.
-    pub(crate) async fn permit(&self) -> Result<SemaphorePermit<'_>, ProposeError> {
-        self.shared.in_flight.acquire().await.map_err(|_| ProposeError::Stopped("shutting down".into()))
+    /// Waits for a permit of the semaphore that limits the number of proposals in flight.
+    pub(crate) async fn acquire_permit(&self) -> Result<SemaphorePermit<'_>, ProposeError> {
+        self.shared
+            .proposal_permits
+            .acquire()
+            .await
+            .map_err(|_| ProposeError::Stopped("shutting down".into()))
     }
 
-    /// Gets the entry into the log of the leader, which may be this node, and retries if the leader changes. `bytes` is its encoding.
-    async fn route(&self, entry: Entry, mut bytes: Bytes) -> Result<Applied, ProposeError> {
+    /// Gets the entry into the log of the leader, which might be this node, and retries if the leader changes. `bytes` is the
+    /// encoded entry.
+    async fn deliver_to_leader(&self, entry: Entry, mut bytes: Bytes) -> Result<Applied, ProposeError> {
         let core = &self.shared.core;
-        // If this node becomes leader while the proposal waits, it must stamp the entry again: just after its start, it may not yet have
-        // compared its clock with those of the other nodes.
+        // If this node becomes leader while the proposal waits, it must stamp the entry again. The first timestamp might date
+        // from just after the node started, before the node had compared its clock with the clocks of the other nodes.
         let mut needs_new_stamp = !core.current_leadership().is_leader;
         let term_bound = entry.term.is_some();
         let mut entry = Some(entry);
@@ -110,7 +122,7 @@ impl Handle {
                         .map_err(|error| ProposeError::Refused(error.to_string()))?,
                 };
                 if std::mem::take(&mut needs_new_stamp) {
-                    stamp(&mut entry, core.clock_time());
+                    set_entry_timestamp(&mut entry, core.clock_time());
                     bytes = encode_entry(&entry);
                 }
                 match self.shared.batcher.write(entry, bytes.clone()).await {
@@ -137,7 +149,7 @@ impl Handle {
                 }
                 AttemptError::TryAnotherNode(named_leader) => {
                     hint = named_leader.filter(|named_leader| *named_leader != leader);
-                    self.wait_for_leader_change(LEADER_RETRY).await;
+                    self.wait_for_leader_change(LEADER_RETRY_PAUSE).await;
                 }
             }
         }
@@ -150,8 +162,8 @@ impl Handle {
         }
     }
 
-    /// Returns `hint` or the known leader. If there is neither, waits for a leader until `deadline`. A term-bound entry does not wait,
-    /// because a new leader has a new term.
+    /// Returns `hint` or the known leader. If there is neither, waits for a leader until `deadline`. A term-bound entry does not
+    /// wait, because a new leader has a new term.
     pub(crate) async fn wait_for_leader(
         &self,
         hint: Option<NodeId>,
@@ -174,7 +186,7 @@ impl Handle {
     pub(crate) async fn wait_for_leader_change(&self, pause: Duration) {
         let mut leadership = self.shared.core.leadership.clone();
         leadership.mark_unchanged();
-        // A closed channel returns at once, so sleep to keep the caller from spinning.
+        // If the channel is closed, `changed()` fails at once. Sleep in that case, so that the caller does not spin.
         if let Ok(Err(_)) = tokio::time::timeout(pause, leadership.changed()).await {
             tokio::time::sleep(pause).await;
         }
@@ -185,20 +197,21 @@ impl Handle {
         let Some(member) = self.member(leader) else {
             return Err(AttemptError::TryAnotherNode(None));
         };
-        // The leader answers only with the entry's position. The reply comes from this node's own state machine.
-        let replies = self.shared.state.replies().watch();
+        // The leader answers only with the entry's log position. The reply comes from this node's own state machine, which keeps
+        // replies only while a watcher exists. So the watcher must be created before the entry is sent.
+        let reply_watcher = self.shared.state.replies().watch();
         let request = self.shared.forwarder.propose(leader, &member, bytes.clone());
         let answer = tokio::select! {
             answer = request => answer,
             () = self.wait_until_deposed(leader) => {
-                ForwardResult::Unknown(format!("node {leader} did not answer before another took over"))
+                ForwardResult::Unknown(format!("node {leader} did not answer before another node became leader"))
             }
         };
         match answer {
-            ForwardResult::Applied { index, term } => match replies.reply_at(index).await {
+            ForwardResult::Applied { index, term } => match reply_watcher.reply_at(index).await {
                 Some(reply) => Ok(Applied { index, term, reply }),
                 None => Err(AttemptError::Final(ProposeError::Unknown(format!(
-                    "entry {index} reached this node by way of a snapshot"
+                    "entry {index} reached this node inside a snapshot, so its reply is not available here"
                 )))),
             },
             ForwardResult::NotLeader { leader } => Err(AttemptError::TryAnotherNode(leader)),
@@ -210,18 +223,19 @@ impl Handle {
             ForwardResult::Unknown(reason) | ForwardResult::Unavailable(reason) => {
                 Err(AttemptError::Final(ProposeError::Unknown(reason)))
             }
-            ForwardResult::Read { .. } => {
+            // `ForwardResult` is also the answer to a forwarded read, and this variant is only for reads.
+            ForwardResult::ReadConfirmed { .. } => {
                 Err(AttemptError::Final(ProposeError::Unknown("a proposal was answered as a read".into())))
             }
         }
     }
 
-    /// Completes [`DEPOSED_TIMEOUT`] after a node other than `leader` is known to lead.
+    /// Waits until a node other than `leader` is known to lead, and then sleeps for [`DEPOSED_TIMEOUT`].
     async fn wait_until_deposed(&self, leader: NodeId) {
         let mut leadership = self.shared.core.leadership.clone();
         let another_leads = |current: &crate::Leadership| current.leader.is_some_and(|node| node != leader);
         if leadership.wait_for(another_leads).await.is_err() {
-            // openraft has stopped. The caller's wait ends with the answer or with its own timeout.
+            // openraft has stopped, so never complete. `forward` still ends when the leader answers or the proposal times out.
             std::future::pending::<()>().await;
         }
         tokio::time::sleep(DEPOSED_TIMEOUT).await;
@@ -229,7 +243,7 @@ impl Handle {
 }
 
 /// Combines the log position of an applied entry with its reply.
-pub(crate) fn applied_reply(id: &LogId, reply: Option<Reply>) -> Result<Applied, ProposeError> {
+pub(crate) fn to_applied(id: &LogId, reply: Option<Reply>) -> Result<Applied, ProposeError> {
     let reply = reply.ok_or_else(|| ProposeError::Unknown("the entry was applied without a reply".into()))?;
     Ok(Applied { index: id.index(), term: id.committed_leader_id().term, reply })
 }
@@ -251,9 +265,9 @@ mod tests {
             command: Command::Batch(vec![entry(900, None), entry(800, Some(3))]),
             ..entry(700, None)
         };
-        stamp(&mut batch, None);
-        assert_eq!(batch.at, Millis(700), "a node without a stamp leaves it as it is");
-        stamp(&mut batch, Some(Millis(5)));
+        set_entry_timestamp(&mut batch, None);
+        assert_eq!(batch.at, Millis(700), "without a leader time, the timestamp stays unchanged");
+        set_entry_timestamp(&mut batch, Some(Millis(5)));
         let Command::Batch(parts) = &batch.command else { panic!("{batch:?}") };
         assert_eq!((batch.at, parts[0].at, parts[1].at), (Millis(5), Millis(5), Millis(800)));
     }

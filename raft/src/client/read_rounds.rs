@@ -1,8 +1,10 @@
-//! Lets concurrent reads on the leader share one round, in which a quorum confirms that this node still leads. A round is not valid for a
-//! reader that arrived after it began, so that reader waits for the next round.
+//! Lets concurrent reads on the Raft leader share one leadership check. Before the leader serves a read, it must ask a quorum
+//! whether it is still the leader. One such exchange is a *round*. A round proves nothing for a reader that arrived after the
+//! round began, so that reader waits for the next round.
 //!
-//! A round costs the nodes as much as a dozen reads. So under load, the next round begins only when half of the recent peak number of
-//! readers are waiting, or after a short timeout.
+//! A round costs about as much work as serving a dozen reads, so sharing rounds pays off under load. The next round therefore
+//! begins only when enough readers are waiting, or after a short timeout. "Enough" is half of the highest number of concurrent
+//! readers seen recently.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,19 +16,21 @@ use crate::client::concurrency::Concurrency;
 use crate::client::core::Core;
 use crate::error::ReadError;
 
-/// How long readers wait for more readers to join their round. One millisecond is the timer's resolution.
+/// How long readers wait for more readers to join their round. One millisecond is the shortest time that tokio can sleep.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// The readers are split between this many rounds: one in flight, and one that collects readers.
-const ROUNDS: usize = 2;
+/// Under load, the readers form this many groups of similar size: one group's round is in flight while the other group gathers
+/// for the next round.
+const READER_GROUPS: usize = 2;
 
-/// The log index up to which the state is confirmed to be current.
+/// The result of a round. On success it holds a Raft log index that this node has applied, and that includes everything committed
+/// before the round began.
 type ReadIndexResult = Result<u64, ReadError>;
 
 /// Runs the confirmation rounds of this node while it leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ReadRounds {
-    /// This node's Raft instance. Its `confirm` performs one round.
+    /// This node's Raft instance, which performs the rounds.
     core: Core,
     runtime: runtime::Handle,
     queue: Arc<Mutex<RoundQueue>>,
@@ -35,7 +39,7 @@ pub(crate) struct ReadRounds {
 #[derive(Default)]
 struct RoundQueue {
     /// Whether a round is in flight.
-    running: bool,
+    round_in_flight: bool,
     /// Whether a timer is running that will start the next round, however few readers are waiting.
     timer_running: bool,
     /// The readers that wait for the next round.
@@ -45,49 +49,52 @@ struct RoundQueue {
 }
 
 impl RoundQueue {
-    /// Counts a new reader. Returns true if the load is so low that the reader may start a round for itself at once.
+    /// Counts a new reader. If the load is so low that waiting for other readers is pointless, marks a round as in flight and
+    /// returns true; the reader must then run that round itself.
     fn add_reader(&mut self) -> bool {
         self.concurrency.add_caller();
-        let alone =
-            !self.running && self.waiting.is_empty() && self.concurrency.callers_per_batch(ROUNDS) == 1;
-        self.running |= alone;
-        alone
+        let starts_own_round = !self.round_in_flight
+            && self.waiting.is_empty()
+            && self.concurrency.callers_per_batch(READER_GROUPS) == 1;
+        self.round_in_flight |= starts_own_round;
+        starts_own_round
     }
 
-    /// Removes and returns the readers for a round that should begin now; the result is empty if none should. With `timed_out`, any
-    /// number of readers is enough.
-    fn take_ready(&mut self, timed_out: bool) -> Vec<oneshot::Sender<ReadIndexResult>> {
-        let due = timed_out || self.waiting.len() >= self.concurrency.callers_per_batch(ROUNDS);
-        if self.running || !due {
+    /// If the next round should begin now, marks it as in flight, and removes and returns the waiting readers. Otherwise returns
+    /// an empty list. If `timed_out` is true, any number of readers is enough to begin.
+    fn take_readers_if_due(&mut self, timed_out: bool) -> Vec<oneshot::Sender<ReadIndexResult>> {
+        let is_due = timed_out || self.waiting.len() >= self.concurrency.callers_per_batch(READER_GROUPS);
+        if self.round_in_flight || !is_due {
             return Vec::new();
         }
-        self.running = !self.waiting.is_empty();
+        self.round_in_flight = !self.waiting.is_empty();
         std::mem::take(&mut self.waiting)
     }
 
-    /// Returns true if the caller must start a timer, because readers are waiting and neither a round nor a timer is running.
+    /// If readers are waiting and neither a round nor a timer is running, marks the timer as running and returns true. The caller
+    /// must then start the timer.
     fn claim_timer(&mut self) -> bool {
-        let needs_timer = !self.running && !self.timer_running && !self.waiting.is_empty();
+        let needs_timer = !self.round_in_flight && !self.timer_running && !self.waiting.is_empty();
         self.timer_running |= needs_timer;
         needs_timer
     }
 
-    fn end_round(&mut self, readers: usize) {
-        self.running = false;
-        self.concurrency.remove_callers(readers);
+    fn end_round(&mut self, reader_count: usize) {
+        self.round_in_flight = false;
+        self.concurrency.remove_callers(reader_count);
     }
 }
 
 /// The round in flight. Dropping it, after success or failure, allows the next round to begin.
 struct Round {
     rounds: ReadRounds,
-    readers: usize,
+    reader_count: usize,
 }
 
 impl Drop for Round {
     fn drop(&mut self) {
         let mut queue = self.rounds.lock();
-        queue.end_round(self.readers);
+        queue.end_round(self.reader_count);
         let timed_out = false;
         self.rounds.start_round_or_timer(queue, timed_out);
     }
@@ -95,11 +102,12 @@ impl Drop for Round {
 
 impl Round {
     async fn run(self, waiting: Vec<oneshot::Sender<ReadIndexResult>>) {
-        let answer = self.rounds.core.confirm().await;
+        let result = self.rounds.core.confirm_leadership_and_wait().await;
+        // Let the next round begin before waking the readers.
         drop(self);
         for waiter in waiting {
-            // A reader that gave up does not need the answer.
-            drop(waiter.send(answer.clone()));
+            // A reader that gave up does not need the result.
+            drop(waiter.send(result.clone()));
         }
     }
 }
@@ -113,21 +121,26 @@ impl ReadRounds {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Like [`Core::confirm`], but may share a round with other callers. The round always begins after this call.
-    pub(crate) async fn confirm(&self) -> ReadIndexResult {
+    /// Confirms that this node is the leader, and waits until it has applied everything that was committed before this call. The
+    /// round that confirms this can be shared with other callers, but it always begins after this call.
+    pub(crate) async fn confirm_leadership_and_wait(&self) -> ReadIndexResult {
         match self.start_or_enqueue() {
-            Ok(_round) => self.core.confirm().await,
-            // The sender is only dropped unused when the runtime shuts down.
-            Err(answer) => answer.await.unwrap_or_else(|_| Err(ReadError::Stopped("shutting down".into()))),
+            // `_round` is held until the confirmation is complete.
+            Ok(_round) => self.core.confirm_leadership_and_wait().await,
+            // The sender is dropped without sending only when the runtime shuts down.
+            Err(receiver) => {
+                receiver.await.unwrap_or_else(|_| Err(ReadError::Stopped("shutting down".into())))
+            }
         }
     }
 
-    /// Returns `Ok` with a round that the caller runs itself, or `Err` with the receiver for the result of a later, shared round.
+    /// Returns `Ok` with a round that the caller runs itself, or `Err` with a receiver for the result of a shared round. `Err` is
+    /// not a failure.
     fn start_or_enqueue(&self) -> Result<Round, oneshot::Receiver<ReadIndexResult>> {
         let (sender, receiver) = oneshot::channel();
         let mut queue = self.lock();
         if queue.add_reader() {
-            return Ok(Round { rounds: self.clone(), readers: 1 });
+            return Ok(Round { rounds: self.clone(), reader_count: 1 });
         }
         queue.waiting.push(sender);
         let timed_out = false;
@@ -137,10 +150,10 @@ impl ReadRounds {
 
     /// Starts the next round if enough readers are waiting. Otherwise starts the timer that limits their wait.
     fn start_round_or_timer(&self, mut queue: MutexGuard<'_, RoundQueue>, timed_out: bool) {
-        let (readers, needs_timer) = (queue.take_ready(timed_out), queue.claim_timer());
+        let (readers, needs_timer) = (queue.take_readers_if_due(timed_out), queue.claim_timer());
         drop(queue);
         if !readers.is_empty() {
-            let round = Round { rounds: self.clone(), readers: readers.len() };
+            let round = Round { rounds: self.clone(), reader_count: readers.len() };
             self.runtime.spawn(round.run(readers));
         }
         if needs_timer {
@@ -166,66 +179,77 @@ mod tests {
     use super::*;
     use crate::tests::three_nodes::{Node, TIMEOUT};
 
-    /// Adds this many readers. Returns the number of readers in each round that began as a result.
-    fn arrive(queue: &mut RoundQueue, readers: usize) -> Vec<usize> {
-        let mut begun = Vec::new();
-        for _ in 0..readers {
+    /// Adds `reader_count` readers. Returns the number of readers in each round that began as a result.
+    fn add_readers(queue: &mut RoundQueue, reader_count: usize) -> Vec<usize> {
+        let mut round_sizes = Vec::new();
+        for _ in 0..reader_count {
             if queue.add_reader() {
-                begun.push(1);
+                round_sizes.push(1);
                 continue;
             }
             queue.waiting.push(oneshot::channel().0);
-            begun.push(queue.take_ready(false).len());
+            round_sizes.push(queue.take_readers_if_due(false).len());
         }
-        begun.retain(|readers| *readers > 0);
-        begun
+        round_sizes.retain(|size| *size > 0);
+        round_sizes
     }
 
     #[test]
     fn many_readers_share_rounds_and_a_single_reader_soon_stops_waiting() {
         let mut queue = RoundQueue::default();
-        let mut in_flight = VecDeque::from(arrive(&mut queue, 64));
-        let mut rounds = Vec::new();
-        while rounds.len() < 50 {
-            let readers = in_flight.pop_front().unwrap_or_else(|| queue.take_ready(true).len());
-            assert!(readers > 0, "{} wait and nothing is under way", queue.waiting.len());
-            rounds.push(readers);
+        let mut in_flight = VecDeque::from(add_readers(&mut queue, 64));
+        let mut finished_sizes = Vec::new();
+        while finished_sizes.len() < 50 {
+            let readers = in_flight.pop_front().unwrap_or_else(|| queue.take_readers_if_due(true).len());
+            assert!(readers > 0, "no round could begin, with {} readers waiting", queue.waiting.len());
+            finished_sizes.push(readers);
             queue.end_round(readers);
-            in_flight.extend(Some(queue.take_ready(false).len()).filter(|begun| *begun > 0));
+            in_flight.extend(Some(queue.take_readers_if_due(false).len()).filter(|size| *size > 0));
             // Each of these readers makes a new read, possibly while the next round is in flight.
-            in_flight.extend(arrive(&mut queue, readers));
+            in_flight.extend(add_readers(&mut queue, readers));
         }
-        assert!(rounds[1..].iter().all(|readers| *readers >= 28), "{rounds:?}");
+        // After the first round, which has a single reader, every round serves at least 28 of the 64 readers: nearly half.
+        assert!(finished_sizes[1..].iter().all(|readers| *readers >= 28), "{finished_sizes:?}");
 
-        // Now only one reader remains. A timer ends each of its waits, until the estimated peak has decayed and it no longer waits.
-        let mut alone = 0;
+        // Let all rounds finish, and continue with a single reader. At first it waits for the timer on every read. Once the
+        // remembered peak has decayed, it starts its rounds immediately.
+        let mut timer_waits = 0;
         while queue.concurrency.current > 0 {
-            let readers = in_flight.pop_front().unwrap_or_else(|| queue.take_ready(true).len());
+            let readers = in_flight.pop_front().unwrap_or_else(|| queue.take_readers_if_due(true).len());
             queue.end_round(readers);
         }
-        while arrive(&mut queue, 1).is_empty() {
+        while add_readers(&mut queue, 1).is_empty() {
             assert!(queue.claim_timer() && !queue.claim_timer(), "one timer is enough");
             queue.timer_running = false;
-            assert_eq!(queue.take_ready(true).len(), 1);
+            assert_eq!(queue.take_readers_if_due(true).len(), 1);
             queue.end_round(1);
-            alone += 1;
+            timer_waits += 1;
         }
-        assert!(alone < 40, "{alone}");
+        assert!(timer_waits < 40, "the single reader waited {timer_waits} times");
     }
 
-    /// Single-threaded: spawned tasks run only while the test waits.
+    /// Checks rule P5 in docs/protocol.md. The runtime is single-threaded, so spawned tasks run only while the test awaits.
     #[tokio::test]
     async fn p5_a_round_answers_only_readers_that_arrived_before_it_began() {
         let node = Node::start(1).await;
         let rounds = ReadRounds::new(node.handle().core().clone());
-        let first = rounds.start_or_enqueue().expect("nothing is under way");
-        let mut behind = [(); 2].map(|()| rounds.start_or_enqueue().err().expect("a round is under way"));
-        drop(first);
-        assert!(behind.iter_mut().all(|answer| answer.try_recv().is_err()), "it began before them");
-        let last = rounds.start_or_enqueue().err().expect("the next round, with both, is under way");
-        for answer in behind.into_iter().chain([last]) {
-            timeout(TIMEOUT, answer).await.expect("a round of its own").unwrap().unwrap();
+        let first_round =
+            rounds.start_or_enqueue().expect("no round is in flight, so the first reader starts one");
+        let mut late_readers =
+            [(); 2].map(|()| rounds.start_or_enqueue().err().expect("the first round is in flight"));
+        drop(first_round);
+        assert!(
+            late_readers.iter_mut().all(|receiver| receiver.try_recv().is_err()),
+            "the first round answered a late reader"
+        );
+        let last_reader =
+            rounds.start_or_enqueue().err().expect("the round for the two late readers is in flight");
+        for receiver in late_readers.into_iter().chain([last_reader]) {
+            timeout(TIMEOUT, receiver).await.expect("a later round answers the reader").unwrap().unwrap();
         }
-        assert!(rounds.start_or_enqueue().is_ok(), "nobody waits, so nothing is under way");
+        assert!(
+            rounds.start_or_enqueue().is_ok(),
+            "all rounds have ended, so a new reader starts one immediately"
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! Writes two proposals with one append and one disk sync. The second is speculative: the caller computed it from a guess at the result
-//! of the first. If the guess was wrong, the state machine refuses the second. The leader uses this to launch a runner and assign it to
-//! a host in one step.
+//! Writes two proposals to the Raft log with one append and one disk sync. The second proposal is speculative: the caller
+//! computed it from a guess at the result of the first. If the guess was wrong, the state machine refuses the second. The leader
+//! uses this to create a runner (a command that the cluster runs) and assign it to a host in one step.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -10,15 +10,17 @@ use openraft::errors::{ClientWriteError, Fatal};
 use stratavore_model::Entry;
 
 use crate::client::handle::{Applied, ENTRY_BYTES_MAX, Handle};
-use crate::client::propose::{PROPOSE_TIMEOUT, applied_reply};
+use crate::client::propose::{PROPOSE_TIMEOUT, to_applied};
 use crate::error::ProposeError;
 use crate::record::encode_entry;
 use crate::types::{Command, TypeConfig};
 
 impl Handle {
-    /// Proposes `first` like [`Self::propose`], and `second` directly after it in the same append. The second result is `None` if only
-    /// `first` was proposed or the outcome of `second` is unknown. The caller must be able to do without `second`: it is the decision of
-    /// this leader, so it is never forwarded or retried (rule P7 in docs/protocol.md).
+    /// Proposes `first` like [`Self::propose`], and `second` directly after it in the same append. The second result is `None`
+    /// if only `first` was proposed or the outcome of `second` is unknown.
+    ///
+    /// The caller must cope with `second` not being applied. `second` is a decision that this node made as the leader, so it is
+    /// never forwarded to another leader or retried (rule P7 in docs/protocol.md).
     ///
     /// # Errors
     /// The same as [`Self::propose`]. An error refers to `first` only.
@@ -28,52 +30,55 @@ impl Handle {
         mut second: Entry,
     ) -> Result<(Applied, Option<Applied>), ProposeError> {
         let started = Instant::now();
-        // Both entries get the same timestamp from the leader's clock (rule P4), because they were decided together.
+        // Both entries get the same timestamp (`at`), because they were decided together. It comes from the clock that was passed
+        // to `set_leader_clock` (rule P4). If that method has not been called, the timestamp of `first` is kept.
         first.at = self.leader_time_or(first.at);
         second.at = first.at;
-        let commands = [encode(&first), encode(&second)];
+        let commands = [to_command(&first), to_command(&second)];
         if commands.iter().any(|command| command.bytes.len() > ENTRY_BYTES_MAX) {
             return self.propose(first).await.map(|applied| (applied, None));
         }
-        // The number of proposals in flight is limited.
-        let permit = self.permit().await?;
+        // The permit limits the number of proposals in flight.
+        let permit = self.acquire_permit().await?;
         let outcome = tokio::time::timeout(PROPOSE_TIMEOUT, self.write_pair(commands)).await;
         drop(permit);
-        let answers = outcome.unwrap_or_else(|_| {
+        let results = outcome.unwrap_or_else(|_| {
             Err(ProposeError::Unknown(format!("no commit within {} s", PROPOSE_TIMEOUT.as_secs())))
         })?;
-        match answers {
-            Some(answers) => {
-                self.shared.counters.commit.observe(started.elapsed());
-                Ok(answers)
+        match results {
+            Some(results) => {
+                self.shared.counters.commit_latency.observe(started.elapsed());
+                Ok(results)
             }
-            // Nothing was written, because this node is not the leader or not ready yet.
+            // Nothing was written. `propose` can forward `first` to the leader, or wait until there is one.
             None => self.propose(first).await.map(|applied| (applied, None)),
         }
     }
 
-    /// Appends both commands and waits for their results. Returns `Ok(None)` if nothing was written because this node does not lead.
+    /// Appends both commands and waits for their results. Returns `Ok(None)` if nothing was written because this node is not the
+    /// leader, or is not yet ready to act as the leader.
     async fn write_pair(
         &self,
         commands: [Command; 2],
     ) -> Result<Option<(Applied, Option<Applied>)>, ProposeError> {
-        let stopped = |fatal: Fatal<TypeConfig>| ProposeError::Stopped(self.core().stop_reason(&fatal));
-        let mut answers = self.raft().client_write_many(commands).await.map_err(stopped)?;
-        let first = match answers.try_next().await.map_err(stopped)? {
-            Some(Ok(answer)) => applied_reply(&answer.log_id, answer.response.reply)?,
+        let to_stopped_error =
+            |fatal: Fatal<TypeConfig>| ProposeError::Stopped(self.core().stop_reason(&fatal));
+        let mut responses = self.raft().client_write_many(commands).await.map_err(to_stopped_error)?;
+        let first = match responses.try_next().await.map_err(to_stopped_error)? {
+            Some(Ok(written)) => to_applied(&written.log_id, written.response.reply)?,
             Some(Err(ClientWriteError::ForwardToLeader(_))) => return Ok(None),
             Some(Err(error)) => return Err(ProposeError::Unknown(error.to_string())),
-            None => return Err(ProposeError::Unknown("the core gave no answer".into())),
+            None => return Err(ProposeError::Unknown("Raft gave no response to the write".into())),
         };
-        // Entries of one append are applied together, so the second reply is already available.
-        let second = match answers.try_next().await {
-            Ok(Some(Ok(answer))) => applied_reply(&answer.log_id, answer.response.reply).ok(),
+        // Entries of one append are applied together, so the second response is already available.
+        let second = match responses.try_next().await {
+            Ok(Some(Ok(written))) => to_applied(&written.log_id, written.response.reply).ok(),
             _ => None,
         };
         Ok(Some((first, second)))
     }
 }
 
-fn encode(entry: &Entry) -> Command {
+fn to_command(entry: &Entry) -> Command {
     Command { bytes: encode_entry(entry), decoded: Some(Arc::new(entry.clone())) }
 }

@@ -1,8 +1,9 @@
-//! Writes and reads backup files. A backup holds the state at one applied index, with checksums. It contains the key of the cluster's CA,
-//! so only the file's owner may read it.
+//! Writes and reads backup files. A backup holds the replicated state as of one Raft log index, with checksums. It contains the
+//! private key of the cluster's certificate authority (CA), so only the file's owner is allowed to read it.
 //!
-//! The file starts with the line [`MAGIC`], followed by frames. Each frame has a length, a checksum and a body. The first frame is the
-//! header. The others are the parts of a snapshot, in the format in which a node sends them to a peer.
+//! The file starts with the line [`MAGIC`], followed by frames. Each frame has a length, a checksum and a body. The first frame
+//! holds the [`BackupHeader`]. Each later frame holds one *part* of a Raft snapshot, that is, one of the messages in which a
+//! node would send the snapshot to a peer.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -16,7 +17,7 @@ use stratavore_proto::raft as pb;
 use stratavore_proto::raft::snapshot_request::Part;
 
 use crate::client::handle::Handle;
-use crate::db::FORMAT;
+use crate::db::FORMAT_VERSION;
 use crate::error::BackupError;
 use crate::layout::sync_dir;
 use crate::state::db::StateDb;
@@ -27,38 +28,41 @@ use crate::types::{SnapshotMeta, Vote};
 
 const MAGIC: &[u8] = b"stratavore backup 1\n";
 
-/// A larger frame is corrupt: the largest that is ever written is a chunk of one megabyte plus one large row.
+/// The size limit of a frame. A larger frame must be corrupt, because the writer puts at most one megabyte of data plus one
+/// database row into a frame.
 const FRAME_BYTES_MAX: u32 = 16 << 20;
 
-/// Only the owner may read the file, because it contains the key of the cluster's CA.
-const MODE: u32 = 0o600;
+/// Only the owner can read or write the file.
+const FILE_MODE: u32 = 0o600;
 
 /// A backup's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupHeader {
     pub cluster_id: ClusterId,
-    /// The cluster's incarnation at the time of the backup: a number that each restore or forced recovery raises (rule P1 in
-    /// docs/protocol.md).
+    /// The cluster's incarnation at the time of the backup. This number is raised whenever the cluster is restored from a
+    /// backup or recovered after data loss (rule P1 in docs/protocol.md).
     pub incarnation: u64,
-    /// The random value that distinguishes two incarnations with the same number.
+    /// The random part of the incarnation. If one backup is restored twice, both new clusters can have the same incarnation
+    /// number, and this value tells them apart.
     pub nonce: [u8; 16],
-    /// The backup includes everything up to this index.
+    /// The backup includes every Raft log entry up to this index.
     pub index: u64,
     /// The Raft term of the entry at `index`.
     pub term: u64,
-    /// The cluster version, which names the set of features in force. A program that supports only older versions cannot restore the
-    /// backup (rule P22).
+    /// The cluster version, which determines the features that are enabled. A release of Stratavore that supports only older
+    /// cluster versions cannot restore the backup (rule P22).
     pub cluster_version: u32,
     /// The node that wrote the backup.
     pub node_id: NodeId,
-    /// The cluster's time when the backup was taken.
+    /// When the backup was taken, according to the clock in the replicated state.
     pub at: Millis,
-    /// The identity for the first node after a restore. `None` if the cluster version was too old to support reserving a node.
+    /// The identity that is set aside for the first node after a restore. `None` if the cluster version was too old for that.
     pub reserved: Option<ReservedNode>,
 }
 
-/// The identity that the first node of a restored cluster takes. It is registered before the backup is made, because agents accept only
-/// nodes whose keys they know from the cluster (rule P18).
+/// The identity that the first node of a restored cluster takes. Host agents (the daemons on the hosts) connect only to nodes
+/// whose public keys they have received from the cluster (rule P18). So this identity is registered in the cluster before the
+/// backup is made, and the host agents already know its key when the backup is restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReservedNode {
     pub node: NodeId,
@@ -69,7 +73,7 @@ pub struct ReservedNode {
 impl BackupHeader {
     fn to_pb(&self) -> pb::BackupHeader {
         pb::BackupHeader {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             cluster_id: self.cluster_id.to_string(),
             incarnation: self.incarnation,
             nonce: bytes::Bytes::copy_from_slice(&self.nonce),
@@ -106,12 +110,13 @@ impl BackupHeader {
 }
 
 impl Handle {
-    /// Writes a backup to `path` that includes every write acknowledged before the call. The file is synced and then renamed into place,
-    /// so `path` never holds a partial backup. Works on every node that can reach the leader. `reserved` is stored in the header, and
-    /// must already be registered in the state.
+    /// Writes a backup to `path` that includes every write acknowledged before the call. The file is synced and then renamed
+    /// into place, so `path` never holds a partial backup. This works on any node that can reach the leader. `reserved` is
+    /// stored in the header, and must already be registered in the replicated state.
     ///
     /// # Errors
-    /// When the leader does not confirm the state, the state is damaged, or a disk operation fails. `path` is then unchanged.
+    /// Fails if this node cannot confirm with the leader that it is up to date, if its state is damaged, or if a disk operation
+    /// fails. `path` is then unchanged.
     pub async fn snapshot_to_file(
         &self,
         path: &Path,
@@ -129,7 +134,7 @@ impl Handle {
     }
 }
 
-/// Writes the backup to `PATH.part`, and renames that into place. It blocks.
+/// Writes the backup to a temporary file next to `path`, and then renames that file to `path`. This function does blocking I/O.
 fn write_file(
     store: &StateStore,
     path: &Path,
@@ -142,16 +147,16 @@ fn write_file(
     let write = || -> io::Result<BackupHeader> {
         let (meta, exported) = snapshot::export(store)?;
         let header = BackupHeader { reserved: reserved.clone(), ..build_header(store, &meta, &exported)? };
-        // A temporary file from an earlier crash may have wider permissions, so it is not reused.
+        // A temporary file from an earlier crash might have wider permissions, so it is not reused.
         match fs::remove_file(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&temporary)?;
+        let file = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&temporary)?;
         let mut out = BufWriter::new(file);
         out.write_all(MAGIC)?;
         write_frame(&mut out, &header.to_pb().encode_to_vec())?;
-        // The snapshot format includes the sender's Raft vote. A restore records a new one.
+        // The snapshot format requires the sender's Raft vote. Any value will do here, because a restore records a new vote.
         let placeholder_vote = Vote::new(0, 0);
         snapshot_stream::read_parts(&placeholder_vote, &meta, &exported, |part| {
             write_frame(&mut out, &pb::SnapshotRequest { part: Some(part) }.encode_to_vec())
@@ -164,17 +169,17 @@ fn write_file(
         Ok(header)
     };
     write().map_err(to_backup_error).inspect_err(|_| {
-        // The error is ignored because the file may not have been created.
+        // An error from the removal is ignored, because the temporary file might not have been created.
         drop(fs::remove_file(&temporary));
     })
 }
 
-/// Builds the header from the exported snapshot, since the live state may have moved on.
+/// Builds the header from the exported snapshot, since the live state might have changed after the export.
 fn build_header(store: &StateStore, meta: &SnapshotMeta, exported: &SnapshotDir) -> io::Result<BackupHeader> {
     let state = StateDb::open_snapshot(exported.path())?.load()?;
-    let missing = || io::Error::new(io::ErrorKind::InvalidData, "the state holds no cluster");
-    let cluster = state.cluster().ok_or_else(missing)?;
-    let last = meta.last_log_id.ok_or_else(missing)?;
+    let no_cluster_error = || io::Error::new(io::ErrorKind::InvalidData, "the state holds no cluster");
+    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
+    let last = meta.last_log_id.ok_or_else(no_cluster_error)?;
     Ok(BackupHeader {
         cluster_id: cluster.id,
         incarnation: cluster.incarnation.n,
@@ -189,20 +194,20 @@ fn build_header(store: &StateStore, meta: &SnapshotMeta, exported: &SnapshotDir)
 }
 
 fn write_frame(out: &mut impl Write, body: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(body.len()).map_err(|_| io::Error::other("a part is too large"))?;
+    let length = u32::try_from(body.len()).map_err(|_| io::Error::other("a frame is too large"))?;
     out.write_all(&length.to_le_bytes())?;
     out.write_all(&crc32fast::hash(body).to_le_bytes())?;
     out.write_all(body)
 }
 
 /// A backup file that is being read.
-pub(crate) struct Backup {
+pub(crate) struct BackupReader {
     pub(crate) path: PathBuf,
     input: BufReader<File>,
     pub(crate) header: BackupHeader,
 }
 
-impl Backup {
+impl BackupReader {
     /// Opens the file and reads its header.
     pub(crate) fn open(path: &Path) -> Result<Self, BackupError> {
         let mut input = BufReader::new(File::open(path).map_err(BackupError::io(path))?);
@@ -210,19 +215,19 @@ impl Backup {
             |detail: &str| BackupError::Damaged { path: path.to_path_buf(), detail: detail.to_string() };
         let mut magic = [0; MAGIC.len()];
         if input.read_exact(&mut magic).is_err() || magic != MAGIC {
-            return Err(damaged("it does not begin as a backup does"));
+            return Err(damaged("it does not start like a backup file"));
         }
         let body = read_frame(&mut input).map_err(|error| damaged(&error.to_string()))?;
         Ok(Self { path: path.to_path_buf(), input, header: decode_header(path, &body)? })
     }
 
     /// Reads the next part of the snapshot. The parts are the snapshot's own header, chunks of data, and finally a trailer.
-    pub(crate) fn part(&mut self) -> Result<Part, BackupError> {
+    pub(crate) fn read_next_part(&mut self) -> Result<Part, BackupError> {
         let damaged = |detail: String| BackupError::Damaged { path: self.path.clone(), detail };
         let body = read_frame(&mut self.input).map_err(|error| damaged(error.to_string()))?;
         let request =
             pb::SnapshotRequest::decode(body.as_slice()).map_err(|error| damaged(error.to_string()))?;
-        request.part.ok_or_else(|| damaged("a part is empty".into()))
+        request.part.ok_or_else(|| damaged("a frame holds no snapshot part".into()))
     }
 }
 
@@ -231,7 +236,7 @@ pub(crate) fn decode_header(path: &Path, body: &[u8]) -> Result<BackupHeader, Ba
     let damaged =
         |detail: &str| BackupError::Damaged { path: path.to_path_buf(), detail: detail.to_string() };
     let header = pb::BackupHeader::decode(body).map_err(|error| damaged(&error.to_string()))?;
-    if header.format > FORMAT {
+    if header.format > FORMAT_VERSION {
         return Err(BackupError::Newer { path: path.to_path_buf() });
     }
     let header = BackupHeader::from_pb(&header).ok_or_else(|| damaged("its header is not valid"))?;
@@ -242,18 +247,18 @@ pub(crate) fn decode_header(path: &Path, body: &[u8]) -> Result<BackupHeader, Ba
 }
 
 fn read_frame(input: &mut impl Read) -> io::Result<Vec<u8>> {
-    let wrong = |detail: &str| io::Error::new(io::ErrorKind::InvalidData, detail.to_string());
+    let invalid_data = |detail: &str| io::Error::new(io::ErrorKind::InvalidData, detail.to_string());
     let (mut length, mut checksum) = ([0; 4], [0; 4]);
-    input.read_exact(&mut length).map_err(|_| wrong("it ends in the middle"))?;
-    input.read_exact(&mut checksum).map_err(|_| wrong("it ends in the middle"))?;
+    input.read_exact(&mut length).map_err(|_| invalid_data("the file is truncated"))?;
+    input.read_exact(&mut checksum).map_err(|_| invalid_data("the file is truncated"))?;
     let length = u32::from_le_bytes(length);
     if length > FRAME_BYTES_MAX {
-        return Err(wrong("a part has an impossible length"));
+        return Err(invalid_data("a frame has an impossible length"));
     }
     let mut body = vec![0; length as usize];
-    input.read_exact(&mut body).map_err(|_| wrong("it ends in the middle"))?;
+    input.read_exact(&mut body).map_err(|_| invalid_data("the file is truncated"))?;
     if crc32fast::hash(&body) != u32::from_le_bytes(checksum) {
-        return Err(wrong("a checksum does not match"));
+        return Err(invalid_data("a checksum does not match"));
     }
     Ok(body)
 }

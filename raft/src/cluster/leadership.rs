@@ -1,5 +1,5 @@
-//! Watches who the leader is, lets a node decline to lead, and transfers leadership to another voter on request. "The core" is the
-//! running openraft instance.
+//! Tracks which node is the leader, lets a node decline to lead, and transfers leadership to another voter on request. "The core"
+//! is the running openraft instance, and `shared.core` is this crate's wrapper around it.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use crate::client::core::{LeaderClock, leads_alone};
 use crate::client::handle::{Handle, Leadership, Raft};
 use crate::error::TransferError;
-use crate::fatal::Fatal;
+use crate::fatal::FatalFailures;
 
 /// How long the leader waits for a successor to catch up with its log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,64 +23,68 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that lags by at most this many entries counts as caught up, because it gets the rest within one round trip.
 pub(crate) const CAUGHT_UP_LAG: u64 = 100;
 
-/// How long one transfer may take before the next candidate is tried. An election takes two round trips and two syncs.
+/// How long to wait for one transfer before trying the next candidate. This is ample for an election, which takes two round trips
+/// and two disk syncs.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for an ordinary election after all transfers have failed, as a multiple of the longest election timeout.
-const ELECTION_WAIT_TIMEOUTS: u32 = 6;
+const ELECTION_WAIT_FACTOR: u32 = 6;
 
 /// Pause between two checks of a successor's log.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Handle {
-    /// Watches the leader and the term. Works on every node.
+    /// Returns a receiver that tracks the current leader and term. Works on every node.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.core.leadership.clone()
     }
 
-    /// Sets whether this node campaigns and accepts a transfer of leadership. A node whose state is damaged must not (rule P24 in
-    /// docs/protocol.md). Such a node still votes and keeps its log. If it is the leader, or is elected because no other node can be, it
-    /// transfers leadership as soon as possible. A restart resets the setting to true.
-    pub fn set_may_lead(&self, may_lead: bool) {
-        self.shared.core.set_may_lead(may_lead);
+    /// Sets whether this node is willing to lead. A node whose replicated state is damaged must be set to unwilling (rule P24 in
+    /// docs/protocol.md). A restart resets the setting to true.
+    ///
+    /// An unwilling node still votes and keeps its log, but it accepts no transfer of leadership. It campaigns only as a last
+    /// resort, when no other node can win. If it does become the leader, or already is, it transfers leadership as soon as
+    /// possible.
+    pub fn set_willing_to_lead(&self, is_willing: bool) {
+        self.shared.core.set_willing_to_lead(is_willing);
     }
 
     /// Whether this node is willing to lead.
     #[must_use]
-    pub fn may_lead(&self) -> bool {
-        self.shared.core.may_lead()
+    pub fn is_willing_to_lead(&self) -> bool {
+        self.shared.core.is_willing_to_lead()
     }
 
-    /// Sets the clock from which this node, while it leads, takes the timestamps of its own and of forwarded entries (rule P4). Without a
-    /// clock, an entry keeps the time that its proposer gave it.
+    /// Sets the clock that timestamps log entries while this node leads (rule P4). This includes entries that other nodes forward
+    /// to it. Without a clock, an entry keeps the time that its proposer gave it.
     pub fn set_leader_clock(&self, clock: LeaderClock) {
-        self.shared.core.set_stamp(clock);
+        self.shared.core.set_leader_clock(clock);
     }
 
-    /// The time by the clock that [`Self::set_leader_clock`] has set, or `fallback` if none is set. The leader's background tasks decide by
-    /// this time.
+    /// Reads the clock that was set with [`Self::set_leader_clock`], or returns `fallback` if none is set. The leader's
+    /// background tasks use this as the current time.
     #[must_use]
     pub fn leader_time_or(&self, fallback: Millis) -> Millis {
         self.shared.core.clock_time().unwrap_or(fallback)
     }
 
-    /// Hands leadership to `to`, or to the willing voter with the longest log, and waits until another node leads. Returns the new
-    /// leader.
+    /// Transfers leadership to `to`, and waits until another node leads. If `to` is `None`, it tries the willing voters, starting
+    /// with the one that has the longest log. Returns the new leader.
     ///
     /// # Errors
-    /// See [`TransferError`]. The leader may still change after [`TransferError::Failed`], but not after the other errors.
+    /// See [`TransferError`]. The leader might still change after [`TransferError::Failed`], but not after the other errors.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let current = self.shared.core.current_leadership();
         if !current.is_leader {
             return Err(TransferError::NotLeader { leader: current.leader });
         }
-        let candidates = self.candidates(to).await?;
+        let candidates = self.find_candidates(to).await?;
         let mut leadership = self.leadership();
         let mut transfer_started = false;
         for candidate in &candidates {
             if !self.wait_until_caught_up(*candidate).await {
-                tracing::info!(node = %candidate, "is too far behind to take over");
+                tracing::info!(node = %candidate, "this candidate is too far behind to take over leadership");
                 continue;
             }
             tracing::info!(node = %candidate, "handing leadership over");
@@ -95,13 +99,14 @@ impl Handle {
             }
         }
         if !transfer_started {
-            return Err(TransferError::Refused("no other voter has a log that is long enough".into()));
+            return Err(TransferError::Refused("no other voter has caught up with the leader's log".into()));
         }
         self.force_election(&mut leadership).await
     }
 
-    /// The voters that respond and are willing to lead, those with the longest log first. With `to`, only that voter is considered.
-    async fn candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, TransferError> {
+    /// Returns the other voters that respond and are willing to lead, sorted by log length, longest first. If `to` is set, only
+    /// that voter is considered.
+    async fn find_candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, TransferError> {
         let me = self.shared.core.id();
         let membership = self.membership();
         let mut voters: Vec<NodeId> = membership.voters().filter(|voter| *voter != me).collect();
@@ -117,20 +122,21 @@ impl Handle {
         let requests =
             voters.iter().map(|voter| async { (*voter, self.check_willing_to_lead(*voter).await) });
         let answers = futures::future::join_all(requests).await;
-        let reasons: Vec<String> =
+        let refusals: Vec<String> =
             answers.iter().filter_map(|(_, answer)| answer.as_ref().err().cloned()).collect();
-        let replicated_upto = self.shared.core.matched();
+        let replicated_upto = self.shared.core.matched_indexes();
         let mut willing: Vec<NodeId> =
             answers.into_iter().filter(|(_, answer)| answer.is_ok()).map(|(voter, _)| voter).collect();
         willing.sort_by_key(|voter| Reverse(replicated_upto.get(&voter.0).copied().unwrap_or(0)));
         match willing.is_empty() {
             false => Ok(willing),
-            true if reasons.is_empty() => Err(TransferError::Refused("there is no other voter".into())),
-            true => Err(TransferError::Refused(reasons.join("; "))),
+            true if refusals.is_empty() => Err(TransferError::Refused("there is no other voter".into())),
+            true => Err(TransferError::Refused(refusals.join("; "))),
         }
     }
 
     async fn check_willing_to_lead(&self, node: NodeId) -> Result<(), String> {
+        // `StandingResponse` is the protobuf message in which a node reports its status.
         let status = self.peer_status(node).await?;
         match status {
             pb::StandingResponse { leaving: true, .. } => Err(format!("node {node} is stopping")),
@@ -150,16 +156,17 @@ impl Handle {
         true
     }
 
-    /// Stops the heartbeats, so that the other nodes hold an ordinary election. This is needed when no node took over, because openraft
-    /// accepts no more proposals once a transfer has begun.
+    /// Stops the heartbeats, so that the other nodes hold an ordinary election. This is needed when a transfer has begun but no
+    /// node took over. This node cannot simply go on leading, because openraft accepts no more proposals once a transfer has
+    /// begun.
     async fn force_election(
         &self,
         leadership: &mut watch::Receiver<Leadership>,
     ) -> Result<NodeId, TransferError> {
-        tracing::warn!("nobody took over leadership, leaving it to an election");
+        tracing::warn!("no node took over leadership, so an ordinary election will choose the leader");
         let config = self.raft().runtime_config();
         config.heartbeat(false);
-        let wait = Duration::from_millis(self.raft().config().election_timeout_max) * ELECTION_WAIT_TIMEOUTS;
+        let wait = Duration::from_millis(self.raft().config().election_timeout_max) * ELECTION_WAIT_FACTOR;
         let leader = wait_for_other_leader(leadership, wait).await;
         config.heartbeat(true);
         leader.ok_or_else(|| TransferError::Failed("no other node could be elected".into()))
@@ -175,13 +182,14 @@ async fn wait_for_other_leader(
     tokio::time::timeout(max_wait, other).await.ok()?.ok()?.leader
 }
 
-/// Follows the core's metrics. It publishes changes of leadership and this node's removal, and reports a crash of the core to `fatal`. It
-/// also pauses the core's timer while this node leads a single-node cluster; the timer would otherwise fire fifty times a second.
+/// Follows the core's metrics until the core ends. Publishes changes of leadership to `leadership` and this node's removal from
+/// the cluster to `removed`, and reports a crash of the core to `fatal`. Also pauses the core's timer while this node leads a
+/// single-node cluster, where the timer would needlessly fire fifty times a second.
 pub(crate) async fn watch_core(
     raft: Raft,
     leadership: watch::Sender<Leadership>,
     removed: watch::Sender<bool>,
-    fatal: Fatal,
+    fatal: FatalFailures,
 ) {
     let me = *raft.node_id();
     let mut metrics = raft.metrics();
@@ -189,18 +197,18 @@ pub(crate) async fn watch_core(
     loop {
         raft.runtime_config().tick(!leads_alone(&metrics.borrow_watched()));
         let (current, failure) = {
-            let core = metrics.borrow_watched();
-            // A node that is catching up also applies configurations from before it joined. So it counts as removed only if it was a
-            // member earlier.
-            let member = core.committed_membership_config.membership().get_node(&me).is_some();
-            if was_member && !member {
+            let latest = metrics.borrow_watched();
+            // A node that is catching up also applies old memberships from before it joined, which do not list it. It therefore
+            // counts as removed only if it was a member earlier.
+            let is_member = latest.committed_membership_config.membership().get_node(&me).is_some();
+            if was_member && !is_member {
                 removed.send_replace(true);
             }
-            was_member = member;
-            let is_leader = core.state == ServerState::Leader && core.running_state.is_ok();
-            let leader = core.current_leader.map(NodeId);
-            let current = Leadership { leader, term: core.current_term, is_leader };
-            (current, core.running_state.as_ref().err().cloned())
+            was_member = is_member;
+            let is_leader = latest.state == ServerState::Leader && latest.running_state.is_ok();
+            let leader = latest.current_leader.map(NodeId);
+            let current = Leadership { leader, term: latest.current_term, is_leader };
+            (current, latest.running_state.as_ref().err().cloned())
         };
         leadership.send_if_modified(|before| std::mem::replace(before, current) != current);
         match failure {

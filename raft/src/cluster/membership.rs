@@ -1,6 +1,6 @@
-//! Reads and changes the Raft membership. Changes happen one at a time (rule P21 in docs/protocol.md): each takes the [`MembershipView`]
-//! that the caller last read, and fails if the membership has changed since. A *learner* is a member that copies the log but has no
-//! vote.
+//! Reads and changes the Raft membership. Changes happen one at a time (rule P21 in docs/protocol.md): each change takes the
+//! [`MembershipView`] that the caller last read, and fails if the membership has changed since. A *learner* is a member that
+//! copies the Raft log but has no vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,29 +19,29 @@ use crate::types::{LogId, Member, StoredMembership, TypeConfig};
 /// Voters that lose their vote stay as learners until [`Handle::remove_learner`].
 const KEEP_AS_LEARNERS: bool = true;
 
-/// A member as Raft's configuration records it.
+/// One member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
     pub node: NodeId,
     pub raft_address: String,
-    pub voter: bool,
+    pub is_voter: bool,
 }
 
-/// The members at one moment. Every change takes this view, to detect a concurrent change.
+/// The membership at one moment. The methods that change the membership take a view, to detect a concurrent change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MembershipView {
     pub members: Vec<MemberInfo>,
-    /// Whether a change of voters is in progress (Raft's joint consensus).
-    pub joint: bool,
+    /// Whether Raft is in joint consensus, which means that a change of voters is in progress.
+    pub is_joint: bool,
     /// The id of the log entry that set this membership.
-    version: Option<LogId>,
+    log_id: Option<LogId>,
 }
 
 /// A member's replication progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberProgress {
     pub node: NodeId,
-    pub voter: bool,
+    pub is_voter: bool,
     /// The highest index up to which the member's log is known to match the leader's; 0 if nothing is known.
     pub matched: u64,
     /// The number of entries in the leader's log after `matched`.
@@ -51,25 +51,26 @@ pub struct MemberProgress {
 impl MembershipView {
     /// Nodes with a vote.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.members.iter().filter(|member| member.voter).map(|member| member.node)
+        self.members.iter().filter(|member| member.is_voter).map(|member| member.node)
     }
 }
 
-pub(crate) fn view(stored: &StoredMembership) -> MembershipView {
+/// Converts openraft's record of the membership to a view.
+pub(crate) fn membership_view(stored: &StoredMembership) -> MembershipView {
     let voters: BTreeSet<u64> = stored.voter_ids().collect();
     let members = stored
         .nodes()
         .map(|(id, member)| MemberInfo {
             node: NodeId(*id),
             raft_address: member.raft_address.clone(),
-            voter: voters.contains(id),
+            is_voter: voters.contains(id),
         })
         .collect();
-    MembershipView { members, joint: stored.get_joint_config().len() > 1, version: *stored.log_id() }
+    MembershipView { members, is_joint: stored.get_joint_config().len() > 1, log_id: *stored.log_id() }
 }
 
 impl Handle {
-    /// The voters of [`Self::membership`]: two sets while a change is in progress.
+    /// The ids of the voters. There is normally one set. During a change of voters there are two: the old set and the new set.
     #[must_use]
     pub fn voter_sets(&self) -> Vec<Vec<u64>> {
         let metrics = self.raft().metrics();
@@ -77,26 +78,26 @@ impl Handle {
         metrics.membership_config.get_joint_config().iter().map(|set| set.iter().copied().collect()).collect()
     }
 
-    /// The newest configuration this node knows, committed or not.
+    /// The newest membership that this node knows, whether or not it is committed.
     #[must_use]
     pub fn membership(&self) -> MembershipView {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        view(&metrics.membership_config)
+        membership_view(&metrics.membership_config)
     }
 
     /// Adds a node as a learner, or changes a learner's address.
     ///
     /// # Errors
-    /// See [`MembershipError`]. A conflict means that the membership has changed since `seen` was read.
+    /// See [`MembershipError`]. A conflict means that the membership has changed since `expected` was read.
     pub async fn add_learner(
         &self,
-        seen: &MembershipView,
+        expected: &MembershipView,
         node: NodeId,
         raft_address: String,
     ) -> Result<(), MembershipError> {
         let nodes = BTreeMap::from([(node.0, Member { raft_address })]);
-        self.change(seen, ChangeMembers::AddNodes(nodes)).await
+        self.commit_change(expected, ChangeMembers::AddNodes(nodes)).await
     }
 
     /// Tells all members the new address of the member `node` (rule P21).
@@ -105,82 +106,89 @@ impl Handle {
     /// See [`MembershipError`].
     pub async fn set_address(
         &self,
-        seen: &MembershipView,
+        expected: &MembershipView,
         node: NodeId,
         raft_address: String,
     ) -> Result<(), MembershipError> {
         let nodes = BTreeMap::from([(node.0, Member { raft_address })]);
-        self.change(seen, ChangeMembers::SetNodes(nodes)).await
+        self.commit_change(expected, ChangeMembers::SetNodes(nodes)).await
     }
 
-    /// Makes exactly these members the voters, in one joint change. The leader uses this to promote learners in pairs and to replace a
-    /// dead voter with a learner. Voters that are left out become learners; removing them is a separate step.
+    /// Makes exactly these members the voters, in a single change. The leader uses this to promote two learners at once, which
+    /// keeps the number of voters odd, and to replace a dead voter with a learner. Voters that are left out become learners;
+    /// removing them is a separate step.
     ///
     /// # Errors
     /// See [`MembershipError`].
     pub async fn set_voters(
         &self,
-        seen: &MembershipView,
+        expected: &MembershipView,
         voters: impl IntoIterator<Item = NodeId>,
     ) -> Result<(), MembershipError> {
         let voters: BTreeSet<u64> = voters.into_iter().map(|node| node.0).collect();
-        self.change(seen, ChangeMembers::ReplaceAllVoters(voters)).await
+        self.commit_change(expected, ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
     /// Removes a learner. Its id is never reused.
     ///
     /// # Errors
     /// See [`MembershipError`].
-    pub async fn remove_learner(&self, seen: &MembershipView, node: NodeId) -> Result<(), MembershipError> {
-        self.change(seen, ChangeMembers::RemoveNodes(BTreeSet::from([node.0]))).await
+    pub async fn remove_learner(
+        &self,
+        expected: &MembershipView,
+        node: NodeId,
+    ) -> Result<(), MembershipError> {
+        self.commit_change(expected, ChangeMembers::RemoveNodes(BTreeSet::from([node.0]))).await
     }
 
-    /// The members' replication progress, as this leader knows it; empty on other nodes.
+    /// The members' replication progress, as the leader knows it. The result is empty if this node is not the leader.
     #[must_use]
     pub fn progress(&self) -> Vec<MemberProgress> {
         let core = self.core();
         if !core.current_leadership().is_leader {
             return Vec::new();
         }
-        let (last_index, matched_by_peer) = (core.last_log(), core.matched());
-        let progress = |member: MemberInfo| {
-            let own = (member.node == core.id()).then_some(last_index);
-            let matched = own.or_else(|| matched_by_peer.get(&member.node.0).copied()).unwrap_or(0);
+        let (last_index, matched_by_peer) = (core.last_log(), core.matched_indexes());
+        let progress_of = |member: MemberInfo| {
+            let matched_if_self = (member.node == core.id()).then_some(last_index);
+            let matched =
+                matched_if_self.or_else(|| matched_by_peer.get(&member.node.0).copied()).unwrap_or(0);
             let lag = last_index.saturating_sub(matched);
-            MemberProgress { node: member.node, voter: member.voter, matched, lag }
+            MemberProgress { node: member.node, is_voter: member.is_voter, matched, lag }
         };
-        self.membership().members.into_iter().map(progress).collect()
+        self.membership().members.into_iter().map(progress_of).collect()
     }
 
-    /// Whether a member's log is close enough to this leader's for the member to become a voter.
+    /// Whether a member's log is close enough to the leader's for the member to become a voter. Only the leader can tell.
     #[must_use]
     pub fn is_caught_up(&self, node: NodeId) -> bool {
-        // With `matched` at 0, the member has never answered and may not even be running.
+        // If `matched` is 0, the member has never answered and might not even be running.
         let caught_up = |progress: &MemberProgress| progress.matched > 0 && progress.lag <= CAUGHT_UP_LAG;
         self.progress().iter().any(|progress| progress.node == node && caught_up(progress))
     }
 
-    /// Turns true when this node has been permanently removed from the cluster: the program must report that and exit. A node's id is
-    /// never reused, so the machine may only come back as a new node with an empty directory.
+    /// Returns a receiver whose value becomes true when this node has been permanently removed from the cluster. The process must
+    /// then report the removal and exit. A node's id is never reused, so the machine can rejoin only as a new node, with an empty
+    /// data directory.
     #[must_use]
-    pub fn removed(&self) -> watch::Receiver<bool> {
+    pub fn subscribe_to_removal(&self) -> watch::Receiver<bool> {
         self.shared.removed.subscribe()
     }
 
-    /// A member's address, according to the newest configuration.
+    /// Returns the entry for `node` in the newest membership. The entry holds the node's Raft address.
     pub(crate) fn member(&self, node: NodeId) -> Option<Member> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&node.0).cloned()
     }
 
-    /// Commits `change`, unless the membership differs from `seen`.
-    async fn change(
+    /// Commits `change`, unless the membership differs from `expected`.
+    async fn commit_change(
         &self,
-        seen: &MembershipView,
+        expected: &MembershipView,
         change: ChangeMembers<u64, Member>,
     ) -> Result<(), MembershipError> {
-        let precondition = Precondition::LastMembershipLogId { last_membership_log_id: seen.version };
+        let precondition = Precondition::LastMembershipLogId { last_membership_log_id: expected.log_id };
         let request = ChangeMembershipRequest::<TypeConfig>::new(change, KEEP_AS_LEARNERS)
             .with_preconditions([precondition]);
         match self.raft().change_membership_with_payload(request).await {

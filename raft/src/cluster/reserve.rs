@@ -1,5 +1,5 @@
-//! The reserve file, which occupies some disk space and is deleted when the disk is full. The node can then still start, so that an
-//! operator can clean up through it (rule P26 in docs/protocol.md).
+//! The reserve file occupies some disk space, and is deleted when the disk is full. The freed space lets the node start again, so
+//! that an operator can use the node's API to delete data (rule P26 in docs/protocol.md).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,24 +7,25 @@ use std::path::Path;
 
 use rustix::fs::FallocateFlags;
 
-/// Enough to open both RocksDB databases, the log and the state. Opening them writes two manifests, two write-ahead logs and the flushed
-/// memtables, which stay below 32 MiB with the buffer sizes in `db.rs`.
+/// Enough space to open the node's two RocksDB databases, which hold the Raft log and the replicated state. On opening, each
+/// database writes a manifest, a write-ahead log and its flushed memtables. With the buffer sizes in `db.rs`, these files total
+/// less than 32 MiB.
 pub(crate) const RESERVE_BYTES: usize = 32 << 20;
 
 /// Makes sure that the file exists at full size, with blocks allocated: a sparse file would reserve nothing.
 ///
 /// # Errors
-/// When the disk is full or the write fails. A partial file is removed.
-pub(crate) fn ensure(path: &Path) -> io::Result<()> {
+/// Fails if the disk is full or the file cannot be written. A partial file is removed.
+pub(crate) fn create_if_missing(path: &Path) -> io::Result<()> {
     if fs::metadata(path).is_ok_and(|meta| meta.len() == RESERVE_BYTES as u64) {
         return Ok(());
     }
-    fill(path).inspect_err(|_| {
-        free(path);
+    allocate(path).inspect_err(|_| {
+        delete(path);
     })
 }
 
-fn fill(path: &Path) -> io::Result<()> {
+fn allocate(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES as u64) {
         // This file system does not support `fallocate`, so write zeros instead.
@@ -39,11 +40,11 @@ fn fill(path: &Path) -> io::Result<()> {
 }
 
 /// Deletes the file. Returns false if that failed, usually because it does not exist.
-pub(crate) fn free(path: &Path) -> bool {
+pub(crate) fn delete(path: &Path) -> bool {
     fs::remove_file(path).is_ok()
 }
 
-pub(crate) fn present(path: &Path) -> bool {
+pub(crate) fn exists(path: &Path) -> bool {
     path.exists()
 }
 
@@ -54,14 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p26_the_reserve_file_has_allocated_blocks_and_is_freed_once() {
+    fn p26_the_reserve_file_has_allocated_blocks_and_can_be_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("reserve");
-        ensure(&path).unwrap();
+        create_if_missing(&path).unwrap();
         let meta = fs::metadata(&path).unwrap();
         assert_eq!(meta.len(), RESERVE_BYTES as u64);
         assert!(meta.blocks() * 512 >= RESERVE_BYTES as u64, "{} blocks", meta.blocks());
-        ensure(&path).unwrap();
-        assert!(present(&path) && free(&path) && !free(&path) && !present(&path));
+        create_if_missing(&path).unwrap();
+        assert!(exists(&path) && delete(&path) && !delete(&path) && !exists(&path));
     }
 }

@@ -6,44 +6,50 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::error::OpenError;
 
-/// How many entries the log keeps before the newest snapshot, so that a follower that lags can be sent entries instead of a snapshot.
+/// How many entries the log keeps although the newest snapshot already includes them. They let a lagging follower catch up
+/// without a snapshot.
 pub const KEPT_LOG_ENTRIES: u64 = 200_000;
 
 /// The default interval between two heartbeats of a leader.
 pub const HEARTBEAT_MS: u64 = 100;
 
-/// How many snapshots are taken per `kept_log_entries` new entries. Each takes only milliseconds.
+/// A snapshot is taken whenever the log has grown by [`RaftTimings::kept_log_entries`] divided by this number. By default, that
+/// is every 50,000 entries. Frequent snapshots are cheap: each takes only milliseconds.
 const SNAPSHOTS_PER_KEPT_LOG: u64 = 4;
 
-/// A follower that lags by more entries is sent a snapshot. Only a new node, or one that was down for long, lags that far.
-const LAG_MAX: u64 = 1_000_000;
+/// openraft's threshold, in entries, beyond which a follower counts as lagging and is sent a snapshot. A follower that is less
+/// far behind also gets a snapshot if the entries that it needs have been purged.
+const LAG_ENTRIES_MAX: u64 = 1_000_000;
 
-/// How many times old entries are purged per `kept_log_entries` new entries.
+/// Old entries are purged in batches. The minimum size of a batch is [`RaftTimings::kept_log_entries`] divided by this number. By
+/// default, that is 10,000 entries.
 const PURGES_PER_KEPT_LOG: u64 = 20;
 
-/// Maximum entries per append.
+/// The maximum number of entries in one `AppendEntries` request.
 const PAYLOAD_ENTRIES_MAX: u64 = 1024;
 
-/// Heartbeats and elections, in milliseconds, and how much of the log is kept.
+/// The heartbeat interval, the range of the election timeout, and how much of the log is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftTimings {
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// How many entries the log keeps before the newest snapshot. A follower that needs older ones is sent a snapshot.
+    /// How many entries the log keeps although the newest snapshot already includes them.
     pub kept_log_entries: u64,
 }
 
 impl Default for RaftTimings {
-    /// Timings for nodes in one data center: an unresponsive leader is replaced in about two seconds. If the leader's process has exited,
-    /// the module `failure_detector` replaces it without waiting for these timeouts.
+    /// Timings for nodes in one data center: an unresponsive leader is replaced in about two seconds. That is the leader lease
+    /// (1 s) plus the election timeout (0.5 to 1 s). If the leader's process has exited, the module `failure_detector` starts an
+    /// election without waiting for either.
     fn default() -> Self {
         Self::with_heartbeat(HEARTBEAT_MS)
     }
 }
 
 impl RaftTimings {
-    /// Followers elect another leader when five to ten heartbeats in a row are missing.
+    /// Timings with an election timeout of five to ten heartbeat intervals. That timeout starts when the *leader lease* ends. The
+    /// lease is the time after a heartbeat during which a follower refuses to vote, and it lasts `election_max_ms`.
     #[must_use]
     pub const fn with_heartbeat(heartbeat_ms: u64) -> Self {
         Self {
@@ -60,27 +66,30 @@ impl RaftTimings {
         Self::with_heartbeat(300)
     }
 
-    pub(crate) fn config(self, cluster: &str) -> Result<Arc<Config>, OpenError> {
+    pub(crate) fn config(self, cluster_name: &str) -> Result<Arc<Config>, OpenError> {
         let config = Config {
-            cluster_name: cluster.to_string(),
+            cluster_name: cluster_name.to_string(),
             heartbeat_interval: self.heartbeat_ms,
             election_timeout_min: self.election_min_ms,
             election_timeout_max: self.election_max_ms,
             install_snapshot_timeout: crate::network::client::SNAPSHOT_TIMEOUT.as_millis() as u64,
             max_payload_entries: PAYLOAD_ENTRIES_MAX,
-            replication_lag_threshold: LAG_MAX,
+            replication_lag_threshold: LAG_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(
                 (self.kept_log_entries / SNAPSHOTS_PER_KEPT_LOG).max(1),
             ),
             max_in_snapshot_log_to_keep: self.kept_log_entries,
             purge_batch_size: (self.kept_log_entries / PURGES_PER_KEPT_LOG).max(1),
             api_batch_linger_ms: 0,
-            // A restarted leader must win a new term, because it knew only in memory when each host last renewed its lease (rule P7 in
-            // docs/protocol.md).
+            // A restarted leader must not continue its old term. The reason is that a leader must know when it last heard from
+            // each worker host in its term, to decide whether the host has been silent for too long. Those times are kept only in
+            // memory, so a restart loses them (rule P7 in docs/protocol.md).
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
             allow_log_reversion: Some(false),
-            // openraft requires at least its leader lease plus one election timeout.
+            // A leader that has lost its quorum pauses its heartbeats for this long, so that the other nodes can elect a new
+            // leader. It then sends heartbeats for the same time to probe for a quorum, and repeats both steps. openraft requires
+            // at least its leader lease (which equals `election_max_ms`) plus the longest election timeout.
             quorum_loss_probe_interval: Some(2 * self.election_max_ms),
             ..Config::default()
         };

@@ -1,8 +1,9 @@
-//! The high-water mark: a small file outside the log database that records the vote and how far the log has been synced. At startup, a
-//! node compares its log with the mark to detect that it has lost entries that it acknowledged (rule P19 in docs/protocol.md).
+//! The high-water mark records this node's Raft vote, and how far its Raft log has been synced to disk. The mark is kept in a
+//! small file outside the log database. At startup, the node compares its log with the mark, to detect whether it has lost
+//! entries that it had acknowledged (rule P19 in docs/protocol.md).
 //!
-//! The file has two slots, which are overwritten alternately. So a write never changes the file's size or damages the previous mark.
-//! While the log changes, a background thread writes the mark about once a second.
+//! The file has two slots of a fixed size, and each write overwrites the older slot. A write therefore never changes the file's
+//! size or damages the previous mark. While the log changes, a background thread writes the mark about once a second.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -17,16 +18,17 @@ use stratavore_proto::raft as pb;
 
 use crate::codec;
 use crate::log::sync_point;
-use crate::record::position::{decode, log_id_from_pb, log_id_to_pb, vote_from_pb, vote_to_pb};
+use crate::record::raft_types::{decode_message, log_id_from_pb, log_id_to_pb, vote_from_pb, vote_to_pb};
 use crate::types::{LogId, Vote};
 
 /// The size of a slot: one page, so that the two slots share no disk sector.
 const SLOT_BYTES: usize = 4096;
 
 /// The pause between two writes. It keeps the mark less than a second behind the synced log.
-const INTERVAL: Duration = Duration::from_millis(900);
+const WRITE_INTERVAL: Duration = Duration::from_millis(900);
 
-/// The vote, the last entry and the last purged entry that are known to be on disk.
+/// What is known to be on disk: the vote, the id of the last log entry, and the id of the last entry that was purged from the
+/// start of the log.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Mark {
     pub(crate) vote: Option<Vote>,
@@ -45,7 +47,7 @@ impl Mark {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let mark: pb::HighWaterMark = decode(bytes).ok()?;
+        let mark: pb::HighWaterMark = decode_message(bytes).ok()?;
         Some(Self {
             vote: mark.vote.map(vote_from_pb),
             last: mark.last.map(log_id_from_pb),
@@ -54,7 +56,7 @@ impl Mark {
     }
 }
 
-/// A change of the mark. Updates must be applied in the order of the corresponding writes to the log.
+/// A new value for one field of the mark. Updates must be applied in the order of the corresponding writes to the log.
 #[derive(Debug, Clone)]
 pub(crate) enum MarkUpdate {
     Vote(Vote),
@@ -66,13 +68,14 @@ pub(crate) enum MarkUpdate {
 #[derive(Debug)]
 pub(crate) struct MarkFile {
     file: File,
-    /// Counts the writes. The slot with the higher number is the newer one.
+    /// The sequence number of the last write. Each slot stores the number of its write, so the slot with the higher number is
+    /// newer.
     sequence: u64,
     written: Mark,
 }
 
 impl MarkFile {
-    /// Creates the file with an empty mark; the caller syncs the directory.
+    /// Creates the file with an empty mark. The caller must sync the directory.
     ///
     /// # Errors
     /// When the file already exists or cannot be written.
@@ -85,7 +88,7 @@ impl MarkFile {
         Ok(this)
     }
 
-    /// Opens the file and takes the newer of its readable slots; `None` when neither is readable.
+    /// Opens the file and loads the mark from the newest intact slot. Returns `None` if neither slot is intact.
     ///
     /// # Errors
     /// When the file is absent or cannot be read.
@@ -96,24 +99,24 @@ impl MarkFile {
         Ok(newest.map(|(sequence, written)| Self { file, sequence, written }))
     }
 
-    pub(crate) fn written(&self) -> &Mark {
+    pub(crate) fn last_written(&self) -> &Mark {
         &self.written
     }
 
     /// Writes and syncs `mark` into the older slot.
     pub(crate) fn write(&mut self, mark: Mark) -> io::Result<()> {
         let sequence = self.sequence + 1;
-        // `seal` adds a checksum. Its second argument links a log entry to the one before it, and is not needed here.
-        let (sealed, _) = codec::seal(sequence, 0, &mark.encode());
+        // The second argument is the checksum of the previous record. Log entries use it, but a mark does not.
+        let (checksummed, _) = codec::wrap_with_checksum(sequence, 0, &mark.encode());
         // A slot holds the sequence number (8 bytes), the length of the checksummed mark (4 bytes), and that mark.
         let mut slot = vec![0_u8; SLOT_BYTES];
-        let end = 12 + sealed.len();
+        let end = 12 + checksummed.len();
         if end > SLOT_BYTES {
             return Err(io::Error::other("the high-water mark outgrew its slot"));
         }
         slot[..8].copy_from_slice(&sequence.to_le_bytes());
-        slot[8..12].copy_from_slice(&(u32::try_from(sealed.len()).unwrap_or(0)).to_le_bytes());
-        slot[12..end].copy_from_slice(&sealed);
+        slot[8..12].copy_from_slice(&(u32::try_from(checksummed.len()).unwrap_or(0)).to_le_bytes());
+        slot[12..end].copy_from_slice(&checksummed);
         // `sync_point::reached` lets crash tests abort the process between the steps. Outside tests it does nothing.
         sync_point::reached();
         self.file.write_all_at(&slot, (sequence % 2) * SLOT_BYTES as u64)?;
@@ -132,27 +135,29 @@ fn read_slot(file: &File, slot: u64) -> Option<(u64, Mark)> {
     file.read_exact_at(&mut bytes, slot * SLOT_BYTES as u64).ok()?;
     let sequence = u64::from_le_bytes(bytes[..8].try_into().ok()?);
     let length = usize::try_from(u32::from_le_bytes(bytes[8..12].try_into().ok()?)).ok()?;
-    let sealed = bytes.get(12..12 + length)?;
-    let record = codec::open(sequence, sealed).ok()?;
+    let checksummed = bytes.get(12..12 + length)?;
+    let record = codec::verify_and_unwrap(sequence, checksummed).ok()?;
     Some((sequence, Mark::decode(record.body)?))
 }
 
 #[derive(Debug)]
 struct KeeperState {
     file: MarkFile,
-    /// What the log has synced so far. It is written to the file within [`INTERVAL`].
+    /// What the log has synced so far. It is written to the file within [`WRITE_INTERVAL`].
     durable: Mark,
     stopping: bool,
 }
 
-/// Keeps the mark of a running node. A raised mark is written by the background thread, and a lowered mark is written at once.
+/// Keeps the mark file of a running node up to date. When the log grows, the background thread writes the new mark a little
+/// later. When the log is about to be truncated, the mark is written at once.
 #[derive(Debug, Clone)]
 pub(crate) struct MarkKeeper {
     /// The condition variable wakes the background thread.
     shared: Arc<(Mutex<KeeperState>, Condvar)>,
 }
 
-/// Ends the background thread with a last write when the log store closes.
+/// A handle to the background thread. The handle is dropped when the Raft log is closed. The thread then writes any pending
+/// change and exits.
 #[derive(Debug)]
 pub(crate) struct MarkThread {
     keeper: MarkKeeper,
@@ -196,8 +201,8 @@ impl MarkKeeper {
         }
     }
 
-    /// Lowers the mark to `last` and syncs it. This must happen before the log is truncated, or a crash would leave the log below its
-    /// mark.
+    /// Moves the mark back to the entry `last`, and syncs the file. Call this before truncating the log. Otherwise a crash could
+    /// leave the log shorter than the mark says, which would look like lost entries.
     pub(crate) fn lower(&self, last: Option<LogId>) -> io::Result<()> {
         let mut state = self.lock();
         state.durable.last = last;
@@ -229,9 +234,9 @@ impl MarkKeeper {
             if state.stopping {
                 return Ok(());
             }
-            // The pause between two writes; a stop cuts it short.
+            // Wait before the next write, unless the thread is told to stop.
             state = changed
-                .wait_timeout_while(state, INTERVAL, |state| !state.stopping)
+                .wait_timeout_while(state, WRITE_INTERVAL, |state| !state.stopping)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
         }
@@ -243,14 +248,14 @@ impl Drop for MarkThread {
         self.keeper.lock().stopping = true;
         self.keeper.shared.1.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic in the thread has already been reported; there is nothing to add while closing.
+            // `join` fails only if the thread panicked, and that panic has already been reported.
             drop(thread.join());
         }
     }
 }
 
 /// Whether `position` is at or after `mark`. Log ids are ordered by term, then by index.
-pub(crate) fn reaches(position: Option<&LogId>, mark: Option<&LogId>) -> bool {
+pub(crate) fn is_at_or_after(position: Option<&LogId>, mark: Option<&LogId>) -> bool {
     position >= mark
 }
 
@@ -264,35 +269,35 @@ mod tests {
     }
 
     #[test]
-    fn p19_the_newest_slot_wins_and_a_torn_one_falls_back() {
+    fn p19_the_newest_intact_slot_is_used() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mark");
         let mut file = MarkFile::create(&path).unwrap();
         file.write(mark(1, 5)).unwrap();
         file.write(mark(1, 6)).unwrap();
-        let slot = file.sequence % 2;
+        let newest_slot = file.sequence % 2;
         drop(file);
-        assert_eq!(MarkFile::open(&path).unwrap().unwrap().written(), &mark(1, 6));
+        assert_eq!(MarkFile::open(&path).unwrap().unwrap().last_written(), &mark(1, 6));
 
-        let raw = OpenOptions::new().write(true).open(&path).unwrap();
-        raw.write_all_at(&[0xff; 64], slot * SLOT_BYTES as u64 + 8).unwrap();
-        assert_eq!(MarkFile::open(&path).unwrap().unwrap().written(), &mark(1, 5));
+        let raw_file = OpenOptions::new().write(true).open(&path).unwrap();
+        raw_file.write_all_at(&[0xff; 64], newest_slot * SLOT_BYTES as u64 + 8).unwrap();
+        assert_eq!(MarkFile::open(&path).unwrap().unwrap().last_written(), &mark(1, 5));
 
-        raw.write_all_at(&[0xff; 64], (1 - slot) * SLOT_BYTES as u64 + 8).unwrap();
+        raw_file.write_all_at(&[0xff; 64], (1 - newest_slot) * SLOT_BYTES as u64 + 8).unwrap();
         assert!(MarkFile::open(&path).unwrap().is_none());
     }
 
     #[test]
-    fn p19_a_lowered_mark_is_written_at_once_and_a_raised_mark_at_shutdown() {
+    fn p19_a_lowered_mark_is_written_at_once_and_shutdown_writes_an_advanced_mark() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mark");
         let file = MarkFile::create(&path).unwrap();
         let (keeper, thread) = MarkKeeper::start(file, Mark::default(), |e| panic!("{e}")).unwrap();
         keeper.advance([MarkUpdate::Vote(Vote::new_committed(2, 1)), MarkUpdate::Last(Some(log_id(2, 9)))]);
         keeper.lower(Some(log_id(2, 4))).unwrap();
-        assert_eq!(MarkFile::open(&path).unwrap().unwrap().written(), &mark(2, 4));
+        assert_eq!(MarkFile::open(&path).unwrap().unwrap().last_written(), &mark(2, 4));
         keeper.advance([MarkUpdate::Last(Some(log_id(2, 7)))]);
         drop(thread);
-        assert_eq!(MarkFile::open(&path).unwrap().unwrap().written(), &mark(2, 7));
+        assert_eq!(MarkFile::open(&path).unwrap().unwrap().last_written(), &mark(2, 7));
     }
 }

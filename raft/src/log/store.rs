@@ -1,8 +1,9 @@
-//! openraft's log storage, on a RocksDB database that holds the entries and a few single values (cells), such as the vote.
+//! Implements openraft's log storage on a RocksDB database. The database holds the log entries and a few named values, such as
+//! the vote, which are called meta cells.
 //!
-//! Writes reach the database in order, and one thread syncs many of them together. Each entry stores the checksum of its predecessor. A
-//! separate file, the high-water mark, records how far the log has been synced, so that a restart detects lost entries (rule P19 in
-//! docs/protocol.md).
+//! Writes reach the database in order. A background thread syncs them to disk, many writes at a time. Each entry stores the
+//! checksum of its predecessor. A separate file, the high-water mark, records what has been synced: the vote, and the ids of the
+//! last entry and the last purged entry. A restarting node uses it to detect lost writes (rule P19 in docs/protocol.md).
 
 use std::fmt::Debug;
 use std::io;
@@ -16,17 +17,17 @@ use rocksdb::{DB, Direction, IteratorMode, WriteBatch};
 use tokio::sync::{Notify, watch};
 
 use crate::codec;
-use crate::db::{LOGS, META, family, to_io};
-use crate::fatal::Fatal;
-use crate::log::group_commit::{CommitThread, GroupCommit, Job, Waiter};
+use crate::db::{LOGS, META, column_family, to_io_error};
+use crate::fatal::FatalFailures;
+use crate::log::group_commit::{CommitThread, GroupCommit, PendingWrite, Waiter};
 use crate::log::mark::{MarkKeeper, MarkThread, MarkUpdate};
 use crate::log::sync_point;
 use crate::log::tail::Tail;
 use crate::metrics::Counters;
-use crate::record::position::{decode, entry_from_pb, entry_to_pb, log_id_to_pb, vote_to_pb};
+use crate::record::raft_types::{decode_message, entry_from_pb, entry_to_pb, log_id_to_pb, vote_to_pb};
 use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 
-/// Maximum bytes that one read for replication returns, so that an append stays a small gRPC message.
+/// Maximum bytes that one read for replication returns, so that the gRPC message to the follower stays small.
 const READ_BYTES_MAX: usize = 2 << 20;
 
 /// The size limit of the log's stored entries.
@@ -34,16 +35,19 @@ const LOG_BYTES_MAX: u64 = 1 << 30;
 /// A log that exceeds its limit is purged down to this size.
 const LOG_BYTES_AFTER_PURGE: u64 = LOG_BYTES_MAX / 8 * 7;
 
-/// The single values in the `meta` column family. The numbers are stored on disk as keys, so they must never be changed or reused.
+/// The named values in the `meta` column family. The numbers are stored on disk as keys, so they must never be changed or reused.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Cell {
+pub(crate) enum MetaCell {
     Vote = 1,
+    /// The id of the last entry that is known to be committed.
     Committed = 2,
+    /// The id of the last purged entry.
     Purged = 3,
+    /// Which node and cluster this log belongs to.
     Identity = 4,
 }
 
-impl Cell {
+impl MetaCell {
     pub(crate) const fn key(self) -> [u8; 1] {
         [self as u8]
     }
@@ -51,7 +55,7 @@ impl Cell {
     /// Wraps `body` with a checksum and the cell's number, for storing.
     pub(crate) fn seal(self, body: &[u8]) -> Vec<u8> {
         // Only entries store the checksum of a predecessor, so a cell passes 0 for that.
-        codec::seal(self as u64, 0, body).0
+        codec::wrap_with_checksum(self as u64, 0, body).0
     }
 }
 
@@ -61,22 +65,25 @@ pub(crate) struct LogStore {
     inner: Arc<Inner>,
 }
 
-// The order of the fields matters on drop: the queue closes, then the sync thread ends, then the mark is written a last time.
+// The order of the fields matters on drop. First the sync queue closes, then the sync thread ends, and then the high-water
+// mark is written one last time.
 struct Inner {
-    /// The queue of the sync thread. Its "commit" is a sync to disk, not a Raft commit.
-    commits: GroupCommit,
-    /// The log's positions and newest entries, in memory.
+    /// The queue of the sync thread. In the names `GroupCommit` and `CommitThread`, "commit" means a sync to disk, not a Raft
+    /// commit.
+    sync_queue: GroupCommit,
+    /// What is kept in memory: the newest entries, the vote, and the ids of the last, last committed and last purged entries.
     tail: Mutex<Tail>,
     /// The high-water mark.
     mark: MarkKeeper,
-    /// Takes the storage failures that must stop the node.
-    fatal: Fatal,
+    /// Storage failures are reported here, which stops the node.
+    fatal: FatalFailures,
     db: Arc<DB>,
     /// Notified when the log exceeds [`LOG_BYTES_MAX`].
     over_limit: Notify,
-    _commit_thread: CommitThread,
+    _sync_thread: CommitThread,
+    /// Writes the high-water mark to its file in the background.
     _mark_thread: MarkThread,
-    /// Dropped last: tells [`LogStore::closed`] that the database is closed.
+    /// Dropped last, which tells the receivers from [`LogStore::subscribe_to_close`] that the database is closed.
     closed: watch::Sender<()>,
 }
 
@@ -87,19 +94,20 @@ impl LogStore {
         tail: Tail,
         mark: (MarkKeeper, MarkThread),
         counters: Arc<Counters>,
-        fatal: Fatal,
+        fatal: FatalFailures,
     ) -> io::Result<Self> {
         let db = Arc::new(db);
         let (mark, mark_thread) = mark;
-        let (commits, commit_thread) = GroupCommit::start(db.clone(), mark.clone(), counters, fatal.clone())?;
+        let (sync_queue, sync_thread) =
+            GroupCommit::start(db.clone(), mark.clone(), counters, fatal.clone())?;
         let inner = Inner {
-            commits,
+            sync_queue,
             tail: Mutex::new(tail),
             mark,
             fatal,
             db,
             over_limit: Notify::new(),
-            _commit_thread: commit_thread,
+            _sync_thread: sync_thread,
             _mark_thread: mark_thread,
             closed: watch::Sender::new(()),
         };
@@ -111,17 +119,17 @@ impl LogStore {
     }
 
     /// Waits until the log has outgrown its limit, and returns the index up to which it must be purged.
-    pub(crate) async fn wait_until_over_bound(&self) -> u64 {
+    pub(crate) async fn wait_until_over_limit(&self) -> u64 {
         loop {
             self.inner.over_limit.notified().await;
-            if let Some(upto) = self.tail().excess(LOG_BYTES_AFTER_PURGE) {
+            if let Some(upto) = self.tail().purge_index_for_size(LOG_BYTES_AFTER_PURGE) {
                 return upto;
             }
         }
     }
 
     /// Returns a channel that never gets a value, and closes when the database is closed.
-    pub(crate) fn closed(&self) -> watch::Receiver<()> {
+    pub(crate) fn subscribe_to_close(&self) -> watch::Receiver<()> {
         self.inner.closed.subscribe()
     }
 
@@ -134,58 +142,63 @@ impl LogStore {
                 self.write("saving the committed position", batch)?;
             }
         }
-        // An empty job only waits for the sync.
-        self.inner.commits.submit_and_wait(Vec::new()).await?;
+        // This passes no updates for the high-water mark, and only waits for the sync.
+        self.inner.sync_queue.submit_and_wait(Vec::new()).await?;
         self.inner.mark.write_now()
     }
 
-    /// Writes a batch without syncing it. A failure stops the node; `doing` describes the operation in that error.
-    fn write(&self, doing: &str, batch: WriteBatch) -> io::Result<()> {
+    /// Writes a batch without syncing it. A failure stops the node; `operation` is used in the error message.
+    fn write(&self, operation: &str, batch: WriteBatch) -> io::Result<()> {
         // Crash tests abort the process at a `sync_point`. Outside tests it does nothing.
         sync_point::reached();
         self.inner
             .db
             .write(batch)
-            .map_err(to_io)
-            .inspect_err(|error| self.inner.fatal.storage(doing, error))?;
+            .map_err(to_io_error)
+            .inspect_err(|error| self.inner.fatal.report_storage_failure(operation, error))?;
         sync_point::reached();
         Ok(())
     }
 
-    /// Adds the committed position to `batch`, unless it is stored already.
+    /// Adds the id of the last committed entry to `batch`, unless that id is stored already.
     fn put_committed(&self, tail: &mut Tail, batch: &mut WriteBatch) -> io::Result<()> {
         if let Some(committed) = tail.committed.filter(|_| tail.committed != tail.stored_committed) {
             let body = log_id_to_pb(&committed).encode_to_vec();
-            batch.put_cf(family(&self.inner.db, META)?, Cell::Committed.key(), Cell::Committed.seal(&body));
+            batch.put_cf(
+                column_family(&self.inner.db, META)?,
+                MetaCell::Committed.key(),
+                MetaCell::Committed.seal(&body),
+            );
             tail.stored_committed = tail.committed;
         }
         Ok(())
     }
 
-    fn put_cell(&self, doing: &str, cell: Cell, body: &[u8]) -> io::Result<()> {
+    fn put_cell(&self, operation: &str, cell: MetaCell, body: &[u8]) -> io::Result<()> {
         let mut batch = WriteBatch::default();
-        batch.put_cf(family(&self.inner.db, META)?, cell.key(), cell.seal(body));
-        self.write(doing, batch)
+        batch.put_cf(column_family(&self.inner.db, META)?, cell.key(), cell.seal(body));
+        self.write(operation, batch)
     }
 
-    /// Reads the entries in `[start, end)` from memory or from disk. The log must contain them all. Stops early at `bytes_max`, but
-    /// always returns at least one entry.
+    /// Reads the entries in `[start, end)` from memory or from disk. The log must contain them all. Stops early at
+    /// `bytes_max`, but always returns at least one entry.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         // The iterator reads a consistent view. It is created under the lock, so that no truncation or purge comes in between.
         let iterator = {
             let tail = self.tail();
-            if let Some(entries) = tail.cached(start, end, bytes_max) {
+            if let Some(entries) = tail.cached_entries(start, end, bytes_max) {
                 return Ok(entries);
             }
             let from = start.to_be_bytes();
-            self.inner
-                .db
-                .iterator_cf(family(&self.inner.db, LOGS)?, IteratorMode::From(&from, Direction::Forward))
+            self.inner.db.iterator_cf(
+                column_family(&self.inner.db, LOGS)?,
+                IteratorMode::From(&from, Direction::Forward),
+            )
         };
         let mut entries = Vec::new();
         let mut bytes = 0;
         for (index, item) in (start..end).zip(iterator) {
-            let (key, value) = item.map_err(to_io)?;
+            let (key, value) = item.map_err(to_io_error)?;
             if *key != index.to_be_bytes() {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
@@ -215,20 +228,20 @@ impl LogStore {
         (start.max(first), end.min(next))
     }
 
-    /// The last entry, even if it has been purged.
-    pub(crate) fn last(&self) -> Option<LogId> {
+    /// The id of the last entry, even if that entry has been purged.
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
         let tail = self.tail();
         tail.last.or(tail.purged)
     }
 
-    /// The last entry that this node knows to be committed.
+    /// The id of the last entry that this node knows to be committed.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.tail().committed
     }
 
-    /// Reads the entries in `[start, end)`, or a non-empty prefix of them if they are large. Fails if the log does not contain the whole
-    /// range.
-    pub(crate) fn entries(&self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
+    /// Reads the entries in `[start, end)`, or a non-empty prefix of them if they are large. Fails if the log does not
+    /// contain the whole range.
+    pub(crate) fn read_entries(&self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         if self.clamp_to_stored(start, end) != (start, end) {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
@@ -238,26 +251,28 @@ impl LogStore {
         self.read(start, end, READ_BYTES_MAX)
     }
 
-    /// The checksum of a stored entry, which the next appended entry must store.
-    fn checksum(&self, index: u64) -> io::Result<u32> {
+    /// The checksum of a stored entry, which the entry after it must store too.
+    fn read_checksum(&self, index: u64) -> io::Result<u32> {
         let value = self
             .inner
             .db
-            .get_pinned_cf(family(&self.inner.db, LOGS)?, index.to_be_bytes())
-            .map_err(to_io)?
+            .get_pinned_cf(column_family(&self.inner.db, LOGS)?, index.to_be_bytes())
+            .map_err(to_io_error)?
             .ok_or_else(|| {
                 io::Error::new(io::ErrorKind::InvalidData, format!("log entry {index} is missing"))
             })?;
-        Ok(codec::open(index, &value).map_err(|error| damaged(index, error))?.checksum)
+        Ok(codec::verify_and_unwrap(index, &value)
+            .map_err(|error| damaged_entry_error(index, error))?
+            .checksum)
     }
 }
 
 /// Verifies the checksum of a stored entry, and decodes it.
 pub(crate) fn decode_entry(index: u64, value: &[u8]) -> io::Result<LogEntry> {
-    let record = codec::open(index, value).map_err(|error| damaged(index, error))?;
-    let entry = entry_from_pb(decode(record.body)?)?;
+    let record = codec::verify_and_unwrap(index, value).map_err(|error| damaged_entry_error(index, error))?;
+    let entry = entry_from_pb(decode_message(record.body)?)?;
     if entry.log_id.index() != index {
-        return Err(damaged(
+        return Err(damaged_entry_error(
             index,
             codec::CodecError::Misplaced { expected: index, found: entry.log_id.index() },
         ));
@@ -265,12 +280,12 @@ pub(crate) fn decode_entry(index: u64, value: &[u8]) -> io::Result<LogEntry> {
     Ok(entry)
 }
 
-fn damaged(index: u64, error: codec::CodecError) -> io::Error {
+fn damaged_entry_error(index: u64, error: codec::CodecError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("log entry {index}: {error}"))
 }
 
 /// Converts any range to the half-open form `[start, end)`.
-fn bounds<RB: RangeBounds<u64>>(range: &RB) -> (u64, u64) {
+fn to_half_open<RB: RangeBounds<u64>>(range: &RB) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(before) => before.saturating_add(1),
@@ -289,7 +304,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<LogEntry>, io::Error> {
-        let (start, end) = bounds(&range);
+        let (start, end) = to_half_open(&range);
         let (start, end) = self.clamp_to_stored(start, end);
         if start >= end {
             return Ok(Vec::new());
@@ -323,16 +338,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        // The vote goes through the same write-ahead log and sync queue as the entries, so that they reach the disk in order.
-        self.put_cell("saving the vote", Cell::Vote, &vote_to_pb(vote).encode_to_vec())?;
-        self.inner.commits.submit_and_wait(vec![MarkUpdate::Vote(*vote)]).await?;
+        // The vote goes through the same RocksDB write-ahead log and sync queue as the entries, so that the vote and the entries
+        // reach the disk in the order in which they were written.
+        self.put_cell("saving the vote", MetaCell::Vote, &vote_to_pb(vote).encode_to_vec())?;
+        self.inner.sync_queue.submit_and_wait(vec![MarkUpdate::Vote(*vote)]).await?;
         self.tail().vote = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // This is stored only with the next append. That is safe: with an older position, a restarted node just applies fewer entries
-        // before it opens its port (rule P20).
+        // The id is written to disk only with the next append. That is safe: if a restarted node finds an older id, it just
+        // applies fewer entries before it accepts Raft connections (rule P20).
         self.tail().committed = committed;
         Ok(())
     }
@@ -348,7 +364,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let last = {
             let mut tail = self.tail();
-            let logs = family(&self.inner.db, LOGS)?;
+            let logs = column_family(&self.inner.db, LOGS)?;
             let mut batch = WriteBatch::default();
             let mut appended = Vec::new();
             let (mut previous, mut checksum) = (tail.last.or(tail.purged), tail.checksum);
@@ -361,7 +377,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                     )));
                 }
                 let body = entry_to_pb(&entry).encode_to_vec();
-                let (value, entry_checksum) = codec::seal(index, checksum, &body);
+                let (value, entry_checksum) = codec::wrap_with_checksum(index, checksum, &body);
                 batch.put_cf(logs, index.to_be_bytes(), &value);
                 (previous, checksum) = (Some(entry.log_id), entry_checksum);
                 appended.push((entry, value.len()));
@@ -369,14 +385,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.put_committed(&mut tail, &mut batch)?;
             self.write("appending to the log", batch)?;
             tail.extend(appended, checksum);
-            if tail.bytes() > LOG_BYTES_MAX {
+            if tail.total_bytes() > LOG_BYTES_MAX {
                 self.inner.over_limit.notify_one();
             }
             tail.last
         };
-        self.inner
-            .commits
-            .submit(Job { mark_updates: vec![MarkUpdate::Last(last)], waiter: Waiter::Append(callback) })
+        self.inner.sync_queue.submit(PendingWrite {
+            mark_updates: vec![MarkUpdate::Last(last)],
+            waiter: Waiter::Append(callback),
+        })
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
@@ -385,28 +402,27 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if from >= next {
             return Ok(());
         }
-        // Wait for earlier appends to be synced, so that they do not raise the mark after it is lowered.
-        self.inner.commits.submit_and_wait(Vec::new()).await?;
+        // Wait for earlier appends to be synced, so that they do not raise the high-water mark after this function lowers it.
+        self.inner.sync_queue.submit_and_wait(Vec::new()).await?;
         // The last entry that remains stored, if any does.
-        let kept = if from > first { last } else { None };
+        let last_kept = if from > first { last } else { None };
         let purged = self.tail().purged;
-        self.inner
-            .mark
-            .lower(kept.or(purged))
-            .inspect_err(|error| self.inner.fatal.storage("lowering the high-water mark", error))?;
-        let checksum = match kept {
-            Some(kept) => self.checksum(kept.index())?,
+        self.inner.mark.lower(last_kept.or(purged)).inspect_err(|error| {
+            self.inner.fatal.report_storage_failure("lowering the high-water mark", error)
+        })?;
+        let checksum = match last_kept {
+            Some(last_kept) => self.read_checksum(last_kept.index())?,
             None => 0,
         };
         {
             let mut tail = self.tail();
             let mut batch = WriteBatch::default();
             let range = (from.max(first).to_be_bytes(), next.to_be_bytes());
-            batch.delete_range_cf(family(&self.inner.db, LOGS)?, range.0, range.1);
+            batch.delete_range_cf(column_family(&self.inner.db, LOGS)?, range.0, range.1);
             self.write("truncating the log", batch)?;
-            tail.truncate(kept, checksum);
+            tail.truncate(last_kept, checksum);
         }
-        self.inner.commits.submit_and_wait(vec![MarkUpdate::Last(kept.or(purged))]).await
+        self.inner.sync_queue.submit_and_wait(vec![MarkUpdate::Last(last_kept.or(purged))]).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
@@ -417,25 +433,29 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             let mut batch = WriteBatch::default();
             let body = log_id_to_pb(&upto).encode_to_vec();
-            batch.put_cf(family(&self.inner.db, META)?, Cell::Purged.key(), Cell::Purged.seal(&body));
+            batch.put_cf(
+                column_family(&self.inner.db, META)?,
+                MetaCell::Purged.key(),
+                MetaCell::Purged.seal(&body),
+            );
             let end = (upto.index() + 1).to_be_bytes();
-            batch.delete_range_cf(family(&self.inner.db, LOGS)?, 0_u64.to_be_bytes(), end);
+            batch.delete_range_cf(column_family(&self.inner.db, LOGS)?, 0_u64.to_be_bytes(), end);
             self.write("purging the log", batch)?;
             tail.purge(upto);
         }
         self.inner
-            .commits
-            .submit(Job { mark_updates: vec![MarkUpdate::Purged(upto)], waiter: Waiter::Nobody })
+            .sync_queue
+            .submit(PendingWrite { mark_updates: vec![MarkUpdate::Purged(upto)], waiter: Waiter::Nobody })
     }
 }
 
 /// Reads a meta cell of an opened log database.
-pub(crate) fn read_cell<M: Message + Default>(db: &DB, cell: Cell) -> io::Result<Option<M>> {
-    let Some(value) = db.get_cf(family(db, META)?, cell.key()).map_err(to_io)? else {
+pub(crate) fn read_cell<M: Message + Default>(db: &DB, cell: MetaCell) -> io::Result<Option<M>> {
+    let Some(value) = db.get_cf(column_family(db, META)?, cell.key()).map_err(to_io_error)? else {
         return Ok(None);
     };
-    let record = codec::open(cell as u64, &value).map_err(|error| {
+    let record = codec::verify_and_unwrap(cell as u64, &value).map_err(|error| {
         io::Error::new(io::ErrorKind::InvalidData, format!("meta cell {cell:?}: {error}"))
     })?;
-    Ok(Some(decode(record.body)?))
+    Ok(Some(decode_message(record.body)?))
 }

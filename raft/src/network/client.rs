@@ -1,5 +1,5 @@
-//! The client side of the raft port, which implements openraft's network traits. Each peer gets one long-lived connection for votes and
-//! appends, and another for snapshots.
+//! The client for the gRPC service through which the nodes exchange Raft messages. It implements openraft's network traits. Each
+//! peer gets one long-lived connection for votes and log appends, and another for snapshots.
 
 use std::future::Future;
 use std::io;
@@ -28,13 +28,13 @@ use tonic::{Code, Request, Status};
 use super::exchange::{AppendStream, Exchange};
 use super::{CLUSTER_KEY, Connector, MESSAGE_BYTES_MAX, Peer, TARGET_KEY, wire};
 use crate::record::RecordError;
-use crate::record::position::required_vote;
+use crate::record::raft_types::required_vote_from_pb;
 use crate::state::machine::SnapshotData;
 use crate::state::snapshot_stream;
 use crate::types::{Member, TypeConfig, Vote};
 
-/// An idle connection is probed after `KEEPALIVE`, and dropped if the probe is not answered within `KEEPALIVE_TIMEOUT`.
-const KEEPALIVE: Duration = Duration::from_secs(1);
+/// An idle connection is probed after `KEEPALIVE_INTERVAL`, and dropped if the probe is not answered within `KEEPALIVE_TIMEOUT`.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for sending a whole snapshot. It is also openraft's `install_snapshot_timeout`.
@@ -46,7 +46,7 @@ pub(crate) type Client = RaftServiceClient<InterceptedService<Channel, Headers>>
 #[derive(Clone)]
 pub(crate) struct Network {
     cluster: ClusterId,
-    /// Opens a connection to a peer. `None` if this node was opened without peers.
+    /// Opens a connection to a peer. `None` if this node was started without networking; every call to a peer then fails.
     connector: Option<Connector>,
 }
 
@@ -55,29 +55,30 @@ impl Network {
         Self { cluster, connector }
     }
 
-    /// Checks that a peer's raft port can be reached, by connecting and closing the connection again.
+    /// Checks that a peer's Raft port can be reached, by connecting and closing the connection again.
     ///
     /// # Errors
     /// The connector's error, or an error if this node has no connector.
-    pub(crate) async fn dial(&self, node: NodeId, address: &str) -> io::Result<()> {
-        let connector = self.connector.as_ref().ok_or_else(no_peers_error)?;
+    pub(crate) async fn check_reachable(&self, node: NodeId, address: &str) -> io::Result<()> {
+        let connector = self.connector.as_ref().ok_or_else(no_connector_error)?;
         connector(Peer { node, address: address.to_string() }).await.map(drop)
     }
 
-    /// A client with its own connection, opened on first use.
+    /// Returns a client for the node with the id `target`. The client has its own connection, which is opened on first use.
     pub(crate) fn client(&self, target: u64, address: &str) -> Client {
         let peer = Peer { node: NodeId(target), address: address.to_string() };
         let connector = self.connector.clone();
         let service = tower::service_fn(move |_: Uri| {
             let (connector, peer) = (connector.clone(), peer.clone());
             async move {
-                let connector = connector.ok_or_else(no_peers_error)?;
+                let connector = connector.ok_or_else(no_connector_error)?;
                 Ok::<_, io::Error>(TokioIo::new(connector(peer).await?))
             }
         });
-        // The name is not resolved: the connector dials the peer itself.
+        // tonic requires a URI, but this one is a placeholder that is never resolved. The connector already knows the peer's
+        // address.
         let channel = Endpoint::from_static("http://raft.invalid")
-            .http2_keep_alive_interval(KEEPALIVE)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(service);
@@ -88,16 +89,18 @@ impl Network {
     }
 }
 
-fn no_peers_error() -> io::Error {
-    io::Error::other("this node was opened without peers")
+fn no_connector_error() -> io::Error {
+    io::Error::other("this node was started without a way to connect to peers")
 }
 
-/// Converts an id to a header value. Ids have only digits and lowercase letters, so the fallback is never used.
-fn header_value(text: &impl ToString) -> MetadataValue<Ascii> {
-    MetadataValue::try_from(text.to_string()).unwrap_or_else(|_| MetadataValue::from_static("-"))
+/// Converts a cluster id or node id to a header value. These ids have only digits and lowercase letters, so the conversion cannot
+/// fail and the fallback `-` is never used.
+fn header_value(id: &impl ToString) -> MetadataValue<Ascii> {
+    MetadataValue::try_from(id.to_string()).unwrap_or_else(|_| MetadataValue::from_static("-"))
 }
 
-/// Adds the ids of the intended cluster and node to every call, so that any other node can refuse it.
+/// Adds the ids of the intended cluster and node to every call. If the call reaches a different node, that node sees the mismatch
+/// and refuses the call.
 #[derive(Clone)]
 pub(crate) struct Headers {
     cluster: MetadataValue<Ascii>,
@@ -117,8 +120,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, node: &Member) -> PeerClient {
         PeerClient {
-            calls: self.client(target, &node.raft_address),
-            snapshots: self.client(target, &node.raft_address),
+            main_client: self.client(target, &node.raft_address),
+            snapshot_client: self.client(target, &node.raft_address),
             idle_stream: None,
         }
     }
@@ -127,9 +130,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// openraft's client for one peer.
 pub(crate) struct PeerClient {
     /// The connection for everything but snapshots.
-    calls: Client,
+    main_client: Client,
     /// Snapshots have their own connection, so that they do not delay heartbeats.
-    snapshots: Client,
+    snapshot_client: Client,
     /// The stream that the previous call of `stream_append` left open for reuse.
     idle_stream: Option<AppendStream>,
 }
@@ -142,7 +145,8 @@ pub(super) fn unreachable_peer(error: impl ToString) -> RPCError<TypeConfig> {
 
 pub(super) fn status_to_rpc_error(status: Status) -> RPCError<TypeConfig> {
     match status.code() {
-        // The peer is unreachable or is not the intended node. This kind of error makes openraft wait before it retries.
+        // These codes mean that the peer is unreachable or is not the intended node. `RPCError::Unreachable` makes openraft wait
+        // before it retries.
         Code::Unavailable | Code::FailedPrecondition | Code::Unimplemented => {
             unreachable_peer(status.message())
         }
@@ -150,7 +154,7 @@ pub(super) fn status_to_rpc_error(status: Status) -> RPCError<TypeConfig> {
     }
 }
 
-pub(super) fn record_to_rpc_error(error: RecordError) -> RPCError<TypeConfig> {
+pub(super) fn decode_error_to_rpc_error(error: RecordError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error))
 }
 
@@ -173,15 +177,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        // The append call is a stream, which here carries a single request. `soft_ttl` is openraft's time limit for the call.
+        // The gRPC method `append` takes a stream of requests, but here only one request is sent. `soft_ttl` is openraft's time
+        // limit for the call.
         let requests = futures::stream::iter([wire::append_to_pb(&rpc)]);
-        let mut responses = with_timeout(option.soft_ttl(), self.calls.append(requests)).await?;
+        let mut responses = with_timeout(option.soft_ttl(), self.main_client.append(requests)).await?;
         let response = tokio::time::timeout(option.soft_ttl(), responses.message())
             .await
             .map_err(|_| unreachable_peer("no answer in time"))?
             .map_err(status_to_rpc_error)?
             .ok_or_else(|| unreachable_peer("the append was not answered"))?;
-        Ok(match wire::append_result_from_pb(response).map_err(record_to_rpc_error)? {
+        Ok(match wire::append_result_from_pb(response).map_err(decode_error_to_rpc_error)? {
+            // `matched` is the last log entry that the peer has accepted. `PartialSuccess` is the variant that can carry it, so
+            // it is used even if the peer has accepted all entries.
             Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
             Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
             Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
@@ -193,8 +200,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        let call = self.calls.vote(wire::vote_request_to_pb(&rpc));
-        wire::vote_response_from_pb(with_timeout(option.soft_ttl(), call).await?).map_err(record_to_rpc_error)
+        let call = self.main_client.vote(wire::vote_request_to_pb(&rpc));
+        wire::vote_response_from_pb(with_timeout(option.soft_ttl(), call).await?)
+            .map_err(decode_error_to_rpc_error)
     }
 
     async fn pre_vote(
@@ -203,10 +211,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         let request = pb::PreVoteRequest { request: Some(wire::vote_request_to_pb(&rpc)) };
-        let response = with_timeout(option.soft_ttl(), self.calls.pre_vote(request)).await?;
+        let response = with_timeout(option.soft_ttl(), self.main_client.pre_vote(request)).await?;
         let response =
-            response.response.ok_or(RecordError::Missing("pre-vote")).map_err(record_to_rpc_error)?;
-        wire::vote_response_from_pb(response).map_err(record_to_rpc_error)
+            response.response.ok_or(RecordError::Missing("pre-vote")).map_err(decode_error_to_rpc_error)?;
+        wire::vote_response_from_pb(response).map_err(decode_error_to_rpc_error)
     }
 
     async fn full_snapshot(
@@ -217,13 +225,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let unreachable_error = |error: String| StreamingError::Unreachable(Unreachable::from_string(error));
-        let parts = snapshot_stream::send(vote, snapshot.meta, snapshot.snapshot);
-        let call = with_timeout(SNAPSHOT_TIMEOUT, self.snapshots.snapshot(parts));
+        let parts = snapshot_stream::stream_parts(vote, snapshot.meta, snapshot.snapshot);
+        let call = with_timeout(SNAPSHOT_TIMEOUT, self.snapshot_client.snapshot(parts));
         let response = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             response = call => response.map_err(|error| unreachable_error(error.to_string()))?,
         };
-        let vote = required_vote(response.vote).map_err(|error| unreachable_error(error.to_string()))?;
+        let vote =
+            required_vote_from_pb(response.vote).map_err(|error| unreachable_error(error.to_string()))?;
         Ok(SnapshotResponse::new(vote))
     }
 
@@ -232,9 +241,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        let call = self.calls.transfer_leader(wire::transfer_to_pb(&request));
+        let call = self.main_client.transfer_leader(wire::transfer_to_pb(&request));
         wire::transfer_result_from_pb(with_timeout(option.soft_ttl(), call).await?)
-            .map_err(record_to_rpc_error)
+            .map_err(decode_error_to_rpc_error)
     }
 
     fn stream_append<'s, S>(
@@ -249,8 +258,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
-            // An exchange sends the requests and yields their answers. It reuses the idle stream if there is one.
-            let exchange = Exchange::begin(&mut self.calls, &mut self.idle_stream, &first, input).await?;
+            // An `Exchange` sends the requests from `input` over a gRPC stream and yields the peer's answers. It reuses
+            // `idle_stream` if that is set.
+            let exchange =
+                Exchange::begin(&mut self.main_client, &mut self.idle_stream, &first, input).await?;
             Ok(Box::pin(exchange.answers()) as BoxStream<'s, _>)
         })
     }

@@ -1,5 +1,5 @@
-//! Raft traffic between nodes, over gRPC. The user of this crate supplies a [`Connector`] that opens the TLS connections, so this
-//! crate knows nothing about certificates.
+//! Raft traffic between nodes, over gRPC. The code that uses this crate supplies a [`Connector`] that opens the TLS connections,
+//! so this crate knows nothing about certificates.
 //!
 //! Each call names the cluster and the node that it is meant for, and the receiver checks both.
 
@@ -20,7 +20,8 @@ const CLUSTER_KEY: &str = "stratavore-cluster";
 /// The gRPC metadata key for the id of the node that a call is meant for.
 const TARGET_KEY: &str = "stratavore-target";
 
-/// The size limit of a message on the raft port. Batches of log entries and chunks of a snapshot have only a few MiB.
+/// The size limit of a message on the raft port. It leaves ample room: the largest messages, batches of log entries and
+/// chunks of a snapshot, are only a few MiB.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// The node that a [`Connector`] is asked to connect to.

@@ -1,4 +1,10 @@
-//! Converts openraft's requests and responses to and from protobuf.
+//! Converts openraft's requests and responses to and from protobuf. There are three calls: *append* replicates log entries,
+//! *vote* asks for a vote in an election, and *transfer* hands the leadership to another node.
+//!
+//! A field named `vote` holds openraft's `Vote`, a term together with the node that was voted for in it. A leader identifies
+//! itself by its `Vote`, so this type appears in all three calls.
+//!
+//! The `outcome` of a response is `None` if it is of a kind that this release does not know.
 
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -8,8 +14,8 @@ use prost::Message;
 use stratavore_proto::raft as pb;
 
 use crate::record::RecordError;
-use crate::record::position::{
-    entry_from_pb, entry_to_pb, log_id_from_pb, log_id_to_pb, required_vote, vote_to_pb,
+use crate::record::raft_types::{
+    entry_from_pb, entry_to_pb, log_id_from_pb, log_id_to_pb, required_vote_from_pb, vote_to_pb,
 };
 use crate::types::TypeConfig;
 
@@ -26,7 +32,7 @@ pub(super) fn append_from_pb(
     request: pb::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, RecordError> {
     Ok(AppendEntriesRequest {
-        vote: required_vote(request.vote)?,
+        vote: required_vote_from_pb(request.vote)?,
         prev_log_id: request.prev.map(log_id_from_pb),
         entries: request.entries.into_iter().map(entry_from_pb).collect::<Result<_, _>>()?,
         leader_commit: request.leader_commit.map(log_id_from_pb),
@@ -37,7 +43,7 @@ pub(super) fn append_result_to_pb(result: StreamAppendResult<TypeConfig>) -> pb:
     use pb::append_response::Outcome;
     let outcome = match result {
         Ok(matched) => Outcome::Matched(pb::Matched { log_id: matched.as_ref().map(log_id_to_pb) }),
-        Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(log_id_to_pb(&at)),
+        Err(StreamAppendError::Conflict(log_id)) => Outcome::Conflict(log_id_to_pb(&log_id)),
         Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_pb(&vote)),
     };
     pb::AppendResponse { outcome: Some(outcome) }
@@ -49,8 +55,8 @@ pub(super) fn append_result_from_pb(
     use pb::append_response::Outcome;
     Ok(match response.outcome.ok_or(RecordError::Unknown("append outcome"))? {
         Outcome::Matched(matched) => Ok(matched.log_id.map(log_id_from_pb)),
-        Outcome::Conflict(at) => Err(StreamAppendError::Conflict(log_id_from_pb(at))),
-        Outcome::HigherVote(vote) => Err(StreamAppendError::HigherVote(required_vote(Some(vote))?)),
+        Outcome::Conflict(log_id) => Err(StreamAppendError::Conflict(log_id_from_pb(log_id))),
+        Outcome::HigherVote(vote) => Err(StreamAppendError::HigherVote(required_vote_from_pb(Some(vote))?)),
     })
 }
 
@@ -63,7 +69,8 @@ pub(super) fn vote_request_to_pb(request: &VoteRequest<TypeConfig>) -> pb::VoteR
 }
 
 pub(super) fn vote_request_from_pb(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, RecordError> {
-    let mut converted = VoteRequest::new(required_vote(request.vote)?, request.last.map(log_id_from_pb));
+    let mut converted =
+        VoteRequest::new(required_vote_from_pb(request.vote)?, request.last.map(log_id_from_pb));
     converted.leadership_transfer = request.leadership_transfer;
     Ok(converted)
 }
@@ -79,7 +86,7 @@ pub(super) fn vote_response_to_pb(response: &VoteResponse<TypeConfig>) -> pb::Vo
 pub(super) fn vote_response_from_pb(
     response: pb::VoteResponse,
 ) -> Result<VoteResponse<TypeConfig>, RecordError> {
-    let vote = required_vote(response.vote)?;
+    let vote = required_vote_from_pb(response.vote)?;
     Ok(VoteResponse::new(vote, response.last.map(log_id_from_pb), response.granted))
 }
 
@@ -94,8 +101,8 @@ pub(super) fn transfer_to_pb(request: &TransferLeaderRequest<TypeConfig>) -> pb:
 pub(super) fn transfer_from_pb(
     request: pb::TransferLeaderRequest,
 ) -> Result<TransferLeaderRequest<TypeConfig>, RecordError> {
-    let from = required_vote(request.from)?;
-    Ok(TransferLeaderRequest::new(from, request.to_node_id, request.last.map(log_id_from_pb)))
+    let leader_vote = required_vote_from_pb(request.from)?;
+    Ok(TransferLeaderRequest::new(leader_vote, request.to_node_id, request.last.map(log_id_from_pb)))
 }
 
 pub(super) fn transfer_result_to_pb(
@@ -125,18 +132,19 @@ pub(super) fn transfer_result_from_pb(
     Ok(match response.outcome.ok_or(RecordError::Unknown("transfer outcome"))? {
         Outcome::Accepted(pb::TransferAccepted {}) => Ok(()),
         Outcome::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
-            expected: required_vote(changed.expected)?,
-            actual: required_vote(changed.actual)?,
+            expected: required_vote_from_pb(changed.expected)?,
+            actual: required_vote_from_pb(changed.actual)?,
         }),
-        Outcome::LogNotFlushed(behind) => Err(TransferLeaderError::LogNotFlushed {
-            expected: behind.expected.map(log_id_from_pb),
-            actual: behind.actual.map(log_id_from_pb),
+        Outcome::LogNotFlushed(not_flushed) => Err(TransferLeaderError::LogNotFlushed {
+            expected: not_flushed.expected.map(log_id_from_pb),
+            actual: not_flushed.actual.map(log_id_from_pb),
         }),
     })
 }
 
-/// For fuzzing: tries to decode `bytes` as each of the six messages above. Returns, for each, the re-encoded message or the error.
-pub fn peer_messages(bytes: &[u8]) -> [Result<Vec<u8>, String>; 6] {
+/// For fuzzing: tries to decode `bytes` as each of the six messages above. Returns, for each, the re-encoded message or the
+/// error.
+pub fn reencode_as_each_message(bytes: &[u8]) -> [Result<Vec<u8>, String>; 6] {
     [
         reencode(bytes, append_from_pb, |request| append_to_pb(&request)),
         reencode(bytes, append_result_from_pb, append_result_to_pb),

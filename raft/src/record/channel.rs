@@ -1,7 +1,8 @@
-//! Maps notification channels (a person's settings for getting messages by mail or chat) to and from protobuf. `fields.rs` explains the
-//! macros, and `stratavore_model::channel` explains the fields.
+//! Maps notification channels to and from protobuf. A channel holds a person's settings for being notified by e-mail or chat.
+//! `stratavore_model::channel` documents the fields, and `fields.rs` defines the macros.
 //!
-//! `message!(A as B { x, y: z })` maps the model's type `A` to the protobuf message `B`, in which the field `y` is called `z`.
+//! `message!(A as B { x, y: z })` maps the model's type `A` to the protobuf message `B`. The field `x` has the same name in both,
+//! and the field `y` of `A` is called `z` in `B`.
 
 use model::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
@@ -13,11 +14,12 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, message, scalar};
 
-/// Implements the conversions for enums that are stored as their name. The literal names the type in the error for an unknown value.
+/// Implements the conversions for enums that are stored as the name of their variant. `$description` is what the error for an
+/// unknown variant calls the enum.
 macro_rules! stored_by_name {
-    ($($type:ident $what:literal),*) => {
+    ($($type:ident $description:literal),*) => {
         $(scalar!($type as String: |value: &Self| value.as_str().to_owned(), |word: String| {
-            Self::from_word(&word).ok_or(RecordError::Unknown($what))
+            Self::from_word(&word).ok_or(RecordError::Unknown($description))
         });)*
     };
 }
@@ -32,6 +34,8 @@ message!(Preferences as ChannelPreferences {
     events, projects, everybody, text, min_priority, quiet, wake_priority, time_zone, remind_after_ms, buttons_ms
 });
 message!(QuietHours as QuietHours { from, until });
+// The leader's progress in delivering the channel's messages. A person can answer a question by pressing a button in a message;
+// the protobuf field `heard` holds the id of the last such answer that the leader has fetched and handled.
 message!(Progress as ChannelProgress {
     done, sending, delivered, delivered_at: delivered_at_ms, failure, last_answer_id: heard, answers_failure
 });

@@ -1,10 +1,13 @@
-//! Maps every replicated command to its message in `record.proto`, which is its form in the Raft log. A new command needs one line here.
+//! Maps every replicated command to its protobuf message in `record.proto`. The Raft log stores commands in that form. To add a
+//! command, add an entry to the `commands!` list below.
 //!
-//! In the lists below, a plain `a` is a field with the same name in the Rust struct and in the message. `a: b` is the struct's field `a`,
-//! which the message calls `b`. The commands and their fields are documented in `model/src/command/`.
+//! In the field lists below, a plain `a` is a field with the same name in the Rust struct and in the message. `a: b` is the
+//! struct's field `a`, which the message calls `b`. This file only pairs up names. Their meanings are documented with the
+//! commands, in `model/src/command/`. Many commands concern *runners*, the programs that the cluster runs on its hosts.
 //!
-//! [`Stored`] converts a value to its protobuf form (`store`) and back (`load`). [`Field`] does the same for a field of a message (`put`
-//! and `take`).
+//! [`Stored`] converts a value to its protobuf form (`store`) and back (`load`). [`Field`] does the same for a field of a
+//! message (`put` and `take`). The macro `message!` implements the conversions for a struct, and `choice!` for an enum that is
+//! stored as a `oneof`.
 
 use model::command::{EventRetention, Joiner, Observation, Placement, Selector};
 use model::{Command, Entry};
@@ -14,7 +17,8 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, choice, message};
 
-/// Implements the conversions for each listed command, and for the enum `Command` that holds one of them.
+/// Implements the conversions for each listed command, and for the enum `Command` that holds one of them. The enum has two more
+/// variants, `Batch` and `StopWaitingForHost`, whose conversions are defined separately in this file.
 macro_rules! commands {
     ($($name:ident { $($fields:tt)* })*) => {
         $(message!(model::command::$name as $name { $($fields)* });)*
@@ -22,7 +26,7 @@ macro_rules! commands {
     };
 }
 
-// The message keeps the name that it had in the first release.
+// This command is not in the list, because its protobuf message has a different name.
 message!(model::command::StopWaitingForHost as ForgoList { host, waited_ms });
 
 commands! {
@@ -71,11 +75,14 @@ commands! {
     AdmitDevice { link, key }
     RevokeBearer { key }
     RedeemToken { token, secret_sha256, spki, joiner }
-    RegisterKey { present, new }
+    RegisterKey { current: present, new }
     SetNodeAddress { node: node_id, addresses, version, max_version }
     Trim { elapsed_ms, events }
     ResetClock { to: to_ms }
+    // To *fence* a silent host is to establish that its `--on-disconnect stop` runners are dead, so they can start elsewhere.
     FenceHost { host, host_epoch, waited_ms, runners }
+    // A runner is stopped at its *deadline* if its host has lost contact. Deadlines are absent in a cluster with only one host,
+    // and are extended during maintenance. This command records that a host's runners now have normal deadlines.
     LeaseBounded { host, host_epoch, maintenance: maintenance_index }
     ConfirmReboot { host, host_epoch, waited_ms, runners }
     DeclareRunnerDead { runner, seen }
@@ -87,10 +94,14 @@ commands! {
     ReserveNode { spki }
     CutKeys { keys }
     AdoptRunner { runner, project, name }
-    NoteNode { node: node_id, what, text }
+    NoteNode { node: node_id, kind: what, text }
+    // *History* is the export of events to Postgres and RabbitMQ. A `Note…` command records a fact, here the export's progress.
     NoteHistory { upto, at: at_ms, bytes_max, relay }
+    // Discards events that are not exported yet. If `end` is true, it turns the export off instead.
     DropHistory { end }
     ChangeCa { lost_at: lost_at_index, ca_cert_der, ca_key_der }
+    // A host is *forgotten* if the cluster was restored from a backup that was made before the host joined, and so does not know
+    // it. `spki` is the hash of the host's public key.
     NoteForgotten { host, spki }
     SetSecret { project, name, value }
     ChargeUsage { host, reports }
@@ -105,8 +116,9 @@ commands! {
     NotePrograms { host, features }
     MoveSession { session, host }
     Preempt { runner, host, victims }
-    NotePressure { host, memory }
+    NotePressure { host, memory_pressure: memory }
     DeleteSession { session }
+    // `rested` lists the coding-agent sessions that have long been unused.
     DropSessions { deleted, rested }
     AdoptSession { session }
 }
@@ -114,12 +126,13 @@ commands! {
 message!(Entry as Entry { actor, request_id, at: at_ms, term, command });
 message!(model::command::SessionNote as SessionNote { session, epoch, summary });
 message!(Placement as Placement { runner, host });
+// A host's report about one runner. Its `fence` is unrelated to `FenceHost`: it says how the host kills the runner's processes.
 message!(Observation as Observation {
     runner, epoch, rev, state, pid, exit, reason, started_at: started_at_ms, fence
 });
 message!(EventRetention as EventRetention { age_ms, count, bytes });
 
-/// The entries of a batch.
+/// Converts the content of `Command::Batch`, which stores several entries as one entry of the Raft log.
 impl Stored for Vec<Entry> {
     type Pb = pb::Batch;
 
@@ -132,7 +145,8 @@ impl Stored for Vec<Entry> {
     }
 }
 
-/// The hash of a revoked public key, and the key's owner.
+/// Converts one element of the command `CutKeys`, which revokes public keys. An element is the hash of a key and the key's
+/// owner.
 impl Stored for (model::SpkiHash, model::Actor) {
     type Pb = pb::CutKey;
 
@@ -145,6 +159,7 @@ impl Stored for (model::SpkiHash, model::Actor) {
     }
 }
 
+/// Converts the part of a `Kill` command that selects which runners to stop.
 impl Field for Selector {
     type Pb = Option<pb::kill::Selector>;
 
@@ -167,6 +182,7 @@ impl Field for Selector {
     }
 }
 
+/// Converts the description of the host, node or user that joins the cluster with `RedeemToken`.
 impl Field for Joiner {
     type Pb = Option<pb::redeem_token::Joiner>;
 

@@ -1,5 +1,5 @@
-//! Maps events to and from protobuf. Each event stores a `link`: a hash over its own content and the previous event's link, which makes
-//! changes to the history detectable.
+//! Maps events, the records of changes in the cluster, to and from protobuf. Each event stores a `link`: a hash over its own
+//! content and the previous event's link. The links make it possible to detect that a stored event was altered.
 
 use stratavore_model as model;
 use stratavore_proto::raft as pb;
@@ -7,7 +7,8 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, message};
 
-// `message!(Type as Message { … })` generates both conversions. `at: at_ms` is a field that has another name in the protobuf message.
+// `message!(Type as Message { … })` generates both conversions. `at: at_ms` means that the field `at` is called `at_ms` in the
+// protobuf message.
 message!(model::RecordedEvent as Event {
     id, at: at_ms, actor, kind, project, runner, epoch, host, host_name, reason, audit, link
 });
@@ -21,9 +22,10 @@ mod tests {
     use super::*;
     use crate::record::{decode_event, encode_event};
 
-    /// An event with every field set, which follows an event whose link is `previous`.
+    /// Builds an event with every field set. `previous` is the link of the event before it.
     fn event_after(previous: &model::Link) -> RecordedEvent {
         let audit = AuditRecord { verb: "v".into(), arguments: "a=1".into(), outcome: "done".into() };
+        // The values are arbitrary. `id` and `epoch` both hold a position in the Raft log.
         let mut event = RecordedEvent {
             id: EventId { incarnation: 1, index: 300, ordinal: 2 },
             at: Millis(1_700_000_000_000),
@@ -43,15 +45,18 @@ mod tests {
     }
 
     proptest! {
-        /// An altered event must be detected (rule I15 in docs/protocol.md). The altered bytes may also fail to decode, or decode to the
-        /// same event.
+        /// An altered event must be detected (rule I15 in docs/protocol.md). It is also acceptable if the altered bytes fail to
+        /// decode, or decode to the original event.
         #[test]
-        fn an_altered_byte_of_a_stored_event_breaks_its_link(at in any::<prop::sample::Index>(), bits in 1_u8..) {
+        fn an_altered_byte_of_a_stored_event_breaks_its_link(
+            position in any::<prop::sample::Index>(),
+            flipped_bits in 1_u8..,
+        ) {
             let previous = [3; 32];
             let event = event_after(&previous);
             let mut bytes = encode_event(&event);
-            let at = at.index(bytes.len());
-            bytes[at] ^= bits;
+            let position = position.index(bytes.len());
+            bytes[position] ^= flipped_bits;
             if let Ok(altered) = decode_event(&bytes) {
                 prop_assert!(altered == event || altered.link != Some(altered.link_after(&previous)));
             }

@@ -1,5 +1,6 @@
-//! Traits and macros that convert the types of the `model` crate to and from their protobuf messages. With them, the other files of this
-//! module describe a stored type by listing its fields.
+//! Traits and macros that convert the types of the `model` crate to and from the protobuf messages in which they are stored. The
+//! other files in `record` use the macros to define a conversion by listing a type's fields. In the macros, `pb` is the module of
+//! generated protobuf types, which the calling file imports.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,17 +14,23 @@ use super::RecordError;
 
 /// Converts a value to and from its protobuf form: a number, a string, bytes or a message.
 pub(crate) trait Stored: Sized {
+    /// The protobuf form.
     type Pb;
+    /// Converts the value to its protobuf form. It does no I/O.
     fn store(&self) -> Self::Pb;
+    /// Converts the protobuf form back to a value.
     fn load(stored: Self::Pb) -> Result<Self, RecordError>;
 }
 
-/// Converts a value to and from a field of a generated message. It differs from [`Stored`] because prost wraps every nested message in an
-/// `Option`, and a required field must report `None` as an error.
+/// Converts a value to and from a field of a generated message. This is a separate trait from [`Stored`] because the type of the
+/// field can differ from the value's protobuf form. In particular, prost wraps every nested message in an `Option`, and `None` is
+/// an error if the field is required.
 pub(crate) trait Field: Sized {
+    /// The type of the field in the generated message.
     type Pb;
+    /// Returns the value to put in the field.
     fn put(&self) -> Self::Pb;
-    /// `name` identifies a missing field in the error.
+    /// Converts the field back to a value. `name` is the field's name, for the error if the field is missing.
     fn take(field: Self::Pb, name: &'static str) -> Result<Self, RecordError>;
 }
 
@@ -52,7 +59,7 @@ impl<T: Stored> Field for Vec<T> {
 }
 
 /// Implements [`Stored`] and [`Field`] for a smart pointer, by converting the value that it points to.
-macro_rules! pointer {
+macro_rules! impl_for_pointer {
     ($pointer:ident) => {
         impl<T: Stored> Stored for $pointer<T> {
             type Pb = T::Pb;
@@ -80,10 +87,11 @@ macro_rules! pointer {
     };
 }
 
-pointer!(Arc);
-pointer!(Box);
+impl_for_pointer!(Arc);
+impl_for_pointer!(Box);
 
-/// Implements both traits, from two conversion functions, for a type whose protobuf field needs no `Option`.
+/// Implements [`Stored`] and [`Field`] for a type whose protobuf field is not wrapped in an `Option`. `$store` and `$load` are
+/// the functions that convert to and from the protobuf form.
 macro_rules! scalar {
     ($type:ty as $pb:ty: $store:expr, $load:expr) => {
         impl Stored for $type {
@@ -112,22 +120,23 @@ macro_rules! scalar {
     };
 }
 
-/// Implements both traits for types that protobuf stores unchanged.
-macro_rules! plain {
+/// Implements [`Stored`] and [`Field`] for types that protobuf stores unchanged.
+macro_rules! stored_unchanged {
     ($($type:ty),*) => { $(scalar!($type as $type: Clone::clone, Ok);)* };
 }
 
-/// Implements both traits for validated types that are stored as strings. The literal names the type in a parse error.
-macro_rules! text {
-    ($($type:ident $what:literal,)*) => {
+/// Implements [`Stored`] and [`Field`] for types that are stored as strings and parsed when they are loaded. `$description`
+/// describes the type in the error if parsing fails.
+macro_rules! stored_as_string {
+    ($($type:ident $description:literal,)*) => {
         $(scalar!(model::$type as String: ToString::to_string, |text: String| {
-            text.parse().map_err(|_| RecordError::Invalid($what))
+            text.parse().map_err(|_| RecordError::Invalid($description))
         });)*
     };
 }
 
-plain!(bool, i32, u32, u64, String, BTreeMap<String, String>, BTreeMap<String, u64>);
-text! {
+stored_unchanged!(bool, i32, u32, u64, String, BTreeMap<String, String>, BTreeMap<String, u64>);
+stored_as_string! {
     Actor "identity",
     ClusterId "cluster id",
     HostId "host id",
@@ -158,26 +167,28 @@ scalar!([u8; 32] as Bytes: |hash: &Self| Bytes::copy_from_slice(hash), |bytes: B
     (*bytes).try_into().map_err(|_| RecordError::Invalid("hash"))
 });
 
-/// Implements both traits for an enum that is stored as a protobuf enum. The number 0 is never written, and an unknown number is an
-/// error.
+/// Implements [`Stored`] and [`Field`] for an enum that is stored as a protobuf enum, that is, as a number. The number 0
+/// (protobuf's default) is never written. Loading an unknown number fails with an error that contains `$description`.
 macro_rules! numbered {
-    ($model:ty as $pb:ident, $what:literal, [$($variant:ident),* $(,)?]) => {
+    ($model:ty as $pb:ident, $description:literal, [$($variant:ident),* $(,)?]) => {
         scalar!($model as i32: |value: &Self| match value {
             $(Self::$variant => pb::$pb::$variant as i32,)*
         }, |number| match pb::$pb::try_from(number) {
             $(Ok(pb::$pb::$variant) => Ok(Self::$variant),)*
-            _ => Err(RecordError::Unknown($what)),
+            _ => Err(RecordError::Unknown($description)),
         });
     };
 }
 
-/// Implements both traits for a struct that is stored as a message. The field list has three forms:
+/// Implements [`Stored`] and [`Field`] for a struct that is stored as a message. Each item in the field list has one of three
+/// forms:
 ///
 /// - `a`: the field has this name in the struct and in the message.
 /// - `a: b`: the struct's field `a` is the message's field `b`.
 /// - `a: T { c: d }`: the field `a` is a nested struct `T`, whose field `c` is stored directly in the message's field `d`.
 ///
-/// The rules that start with `@` consume the list. They collect a pattern for the struct and the names of the message's fields.
+/// The rules that start with `@` are internal, and process one item at a time. They accumulate the body of a struct pattern in
+/// `$pattern`, and the names of the message's fields in `$names`. The last rule generates the code.
 macro_rules! message {
     ($model:ty as $pb:ident { $($fields:tt)* }) => { message!(@ $model, $pb, [] [] $($fields)*); };
     (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*]
@@ -220,11 +231,14 @@ macro_rules! message {
     };
 }
 
-/// Implements [`Field`] for an enum that is stored as a `oneof` with the same variant names. If the `oneof` decodes as unset, a
-/// newer program has written a variant that this one does not know, and that is an error. `$what` names the enum in the error. `A as B`
-/// after the list adds the variant `A`, which the `oneof` calls `B`.
+/// Implements [`Field`] for an enum that is stored as a protobuf `oneof`. The variants in square brackets have the same name in
+/// both. A variant with different names follows the brackets as `A as B`, where `A` is its name in the enum and `B` in the
+/// `oneof`.
+///
+/// A `oneof` decodes as `None` if a newer release has written a variant that this release does not know. Loading then fails with
+/// an error that contains `$description`.
 macro_rules! choice {
-    ($model:ty as $($pb:ident)::+, $what:literal, [$($variant:ident),* $(,)?] $(, $renamed:ident as $stored:ident)*) => {
+    ($model:ty as $($pb:ident)::+, $description:literal, [$($variant:ident),* $(,)?] $(, $renamed:ident as $stored:ident)*) => {
         impl Field for $model {
             type Pb = Option<$($pb)::+>;
 
@@ -238,7 +252,7 @@ macro_rules! choice {
 
             fn take(field: Self::Pb, _: &'static str) -> Result<Self, RecordError> {
                 use $($pb)::+ as Pb;
-                Ok(match field.ok_or(RecordError::Unknown($what))? {
+                Ok(match field.ok_or(RecordError::Unknown($description))? {
                     $(Pb::$variant(value) => Self::$variant(Stored::load(value)?),)*
                     $(Pb::$stored(value) => Self::$renamed(Stored::load(value)?),)*
                 })

@@ -1,8 +1,13 @@
-//! Protobuf conversions for the types that occur inside several commands, rows or events. The types are documented in the `model` crate.
+//! Protobuf conversions for the types that several stored records share. A record is a Raft command, a row of the replicated
+//! state, or an event. The types and their fields are documented in the `model` crate.
 //!
-//! `numbered!` stores an enum as a number, `scalar!` stores a value by two conversion functions, and `message!` lists the fields of a
-//! struct, where `a: b` means that the field `a` is called `b` in the message. In `X as Y`, `Y` is the stored type. The string in
-//! `numbered!` names the enum in error messages. The macros are in `fields.rs`.
+//! Three macros from `fields.rs` write most of the conversions. In each, `X as Y` means that the type `X` is stored as `Y`.
+//! - `numbered!` stores an enum as a number. The string names the enum in error messages.
+//! - `scalar!` takes two functions: the first converts a value to its stored form, and the second converts it back.
+//! - `message!` lists the fields of a struct. `a: b` means that the field `a` is called `b` in the message.
+//!   `a: T { .. }` means that the fields of the nested struct `a` are stored directly in the message.
+//!
+//! The rest are written by hand. [`Stored`] converts a value on its own, and [`Field`] converts it as a field of a message.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +18,7 @@ use super::RecordError;
 use super::fields::{Field, Stored, message, numbered, scalar};
 
 numbered!(model::OnDisconnect as OnDisconnect, "disconnect policy", [Keep, Stop]);
-numbered!(model::command::NodeNote as NodeNote, "note of a node", [Quarantined, Rebuilt, ClockOff]);
+numbered!(model::command::NodeNote as NodeNote, "node note", [Quarantined, Rebuilt, ClockOff]);
 numbered!(model::RestartPolicy as RestartPolicy, "restart policy", [Never, OnFailure, Always]);
 numbered!(
     model::RunnerState as RunnerState,
@@ -21,18 +26,19 @@ numbered!(
     [Pending, Starting, Running, Paused, Stopping, Terminated, Failed]
 );
 numbered!(model::session::Workspace as Workspace, "workspace", [Auto, Path, Worktree, Scratch]);
-numbered!(model::parking::Reason as ParkReason, "reason of parking", [Preempted, Memory, Budget]);
-numbered!(model::Fence as Fence, "fence", [Unknown, PidNamespace, Cgroup, Weak]);
+numbered!(model::parking::Reason as ParkReason, "park reason", [Preempted, Memory, Budget]);
+// In this file, a *fence* is the mechanism by which a host kills all processes of a runner (a command that the cluster runs).
+numbered!(model::KillMechanism as Fence, "fence", [Unknown, PidNamespace, Cgroup, Weak]);
 numbered!(model::Role as TokenRole, "token role", [Node, Host, User]);
-numbered!(model::bearer::BearerKind as BearerKind, "kind of bearer", [Token, Link, Device]);
+numbered!(model::bearer::BearerKind as BearerKind, "bearer kind", [Token, Link, Device]);
 numbered!(model::role::UserRole as UserRole, "role", [Viewer, Developer, Operator, Admin]);
 numbered!(model::HostState as HostState, "host state", [Joined, Ready, Unreachable, Removed]);
 numbered!(
-    model::Lost as LostReason,
-    "reason of a loss",
+    model::LostReason as LostReason,
+    "lost reason",
     [HostUnreachable, NotListed, HostRebooted, HostRemoved]
 );
-numbered!(model::LeaseBound as LeaseBound, "bound of a lease", [Unbounded, Bounding, Bounded]);
+numbered!(model::LeaseBound as LeaseBound, "lease bound", [Unbounded, Bounding, Bounded]);
 scalar!(model::Isolation as bool: |level: &Self| *level == Self::User, |isolated: bool| Ok(isolated.into()));
 
 message!(model::role::Roles as Roles { global, projects });
@@ -40,6 +46,8 @@ message!(model::Epoch as Epoch { incarnation, index });
 message!(model::EventId as EventId { incarnation, index, ordinal });
 message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
+// `god` holds an operator's reason for letting the runner exceed quotas and budgets. `together` means that all runners of one
+// request must get their hosts at the same time.
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
@@ -58,8 +66,12 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
     text.parse().map_err(|_| RecordError::Invalid("condition"))
 });
 message!(model::SessionSpec as SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin });
+// A coding agent's session can start as a copy of another session, or of a directory tree that a user has uploaded. `scope` is
+// that source's name in the session store. `end` is the position in the source's journals (stored logs) where the copy stops.
 message!(model::session::Origin as Origin { scope, end, turn });
-message!(model::session::Point as Point { epoch, offset });
+message!(model::session::JournalPosition as Point { epoch, offset });
+// `has_side_data` says whether the session store also keeps work that the session does not continue from, such as what a
+// disconnected host wrote after the session had moved. That work is kept `apart` from the rest.
 message!(model::session::Summary as SessionSummary {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
@@ -69,7 +81,11 @@ message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers, detail
 });
 message!(model::HostFacts as HostFacts { slots, cpu_milli, memory_bytes, features, fence });
-message!(model::Covered as Covered { runner, epoch });
+// An *epoch* identifies one run of a runner. It is *covered* once the cluster is sure that the processes of that run are dead,
+// even though their host is silent.
+message!(model::CoveredEpoch as Covered { runner, epoch });
+// The progress of publishing events. An event's *key* names the runner, host or project that the event is about. A key is *held*
+// while RabbitMQ does not accept its events. RabbitMQ has received all events up to `upto`, except for those of held keys.
 message!(model::RelayCursor as RelayCursor { upto, held });
 message!(model::Held as HeldKey { key, first });
 
@@ -99,16 +115,17 @@ impl Stored for (String, String) {
     }
 }
 
-/// One start (epoch) for each of several runners. It is stored as a list of `Covered`, which is such a pair.
+/// Maps each runner to an epoch, which identifies one run of that runner. The map is stored as a list of `Covered` messages,
+/// each holding one runner and its epoch.
 impl Field for BTreeMap<model::RunnerId, model::Epoch> {
     type Pb = Vec<pb::Covered>;
 
     fn put(&self) -> Self::Pb {
-        self.iter().map(|(&runner, &epoch)| model::Covered { runner, epoch }.store()).collect()
+        self.iter().map(|(&runner, &epoch)| model::CoveredEpoch { runner, epoch }.store()).collect()
     }
 
     fn take(field: Self::Pb, name: &'static str) -> Result<Self, RecordError> {
-        let covered = Vec::<model::Covered>::take(field, name)?;
-        Ok(covered.into_iter().map(|covered| (covered.runner, covered.epoch)).collect())
+        let pairs = Vec::<model::CoveredEpoch>::take(field, name)?;
+        Ok(pairs.into_iter().map(|pair| (pair.runner, pair.epoch)).collect())
     }
 }

@@ -1,5 +1,6 @@
-//! Tests that a log written by an earlier cluster version still gives the same state when it is replayed (rule P22 in docs/protocol.md).
-//! States are compared by their digest, a hash over all rows.
+//! Tests that a Raft log written by an earlier cluster version still gives the same replicated state when it is replayed (rule
+//! P22 in docs/protocol.md). The cluster version is a number that selects the features in force. States are compared by their
+//! digest, a hash over all rows (records) of the state.
 //!
 //! `logs/` has a log and its digest for each cluster version. These files must never change once that version is released.
 
@@ -9,6 +10,8 @@ use stratavore_model::{Changes, LogPosition, State, apply};
 
 use super::{decode_entry, encode_entry};
 
+// `lab` is a test harness that applies commands to a state and logs them. `story` has the scenario from which a stored log is
+// made.
 #[path = "../../../model/tests/lab/mod.rs"]
 mod lab;
 #[path = "../../../model/tests/story/mod.rs"]
@@ -40,7 +43,9 @@ fn replay(mut log: &[u8]) -> State {
     state
 }
 
-/// Replays the log of `version`, and checks that the state has the stored digest, also after its rows are encoded and decoded again.
+/// Replays the log of `version`, and checks that the state has the stored digest. Then checks that encoding and decoding all rows
+/// changes neither the digest nor `audit_head`, which is the newest link of a hash chain over the events that the commands have
+/// emitted.
 fn assert_replay_matches_digest(version: u32) -> State {
     let state = replay(&read_log_file(&format!("version-{version}.log")));
     let digest = read_log_file(&format!("version-{version}.digest"));
@@ -63,17 +68,18 @@ fn p22_the_stored_log_of_version_6_gives_its_digest() {
 }
 
 #[test]
-#[ignore = "writes the log of this version, until it is released: cargo test -p stratavore-raft write_the_log -- --ignored"]
-fn write_the_log_of_this_version() {
+#[ignore = "overwrites an unreleased version's log; run `cargo test -p stratavore-raft write_the_log -- --ignored`"]
+fn write_the_log_of_the_unreleased_version() {
     // Change this only to a version that is not released yet.
     let (version, lab) = (6, story::version_6());
     assert_eq!(lab.term, TERM);
-    let logs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs");
-    let mut file = std::fs::File::create(logs.join(format!("version-{version}.log"))).unwrap();
+    let logs_dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs");
+    let mut file = std::fs::File::create(logs_dir.join(format!("version-{version}.log"))).unwrap();
     for entry in &lab.log {
         let bytes = encode_entry(entry);
         file.write_all(&u32::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
         file.write_all(&bytes).unwrap();
     }
-    std::fs::write(logs.join(format!("version-{version}.digest")), hex(lab.state.digest()) + "\n").unwrap();
+    std::fs::write(logs_dir.join(format!("version-{version}.digest")), hex(lab.state.digest()) + "\n")
+        .unwrap();
 }

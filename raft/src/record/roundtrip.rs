@@ -1,4 +1,6 @@
-//! Tests that every command, row and event is unchanged after encoding and decoding. The field values are arbitrary and mean nothing.
+//! Tests that every Raft command, row and event is unchanged after encoding and decoding. A row is one record in a table of the
+//! replicated state. A runner is a program that the cluster runs on a host. The cluster's incarnation is a number that
+//! each restore or forced recovery raises. The field values are arbitrary and mean nothing.
 
 mod channel;
 mod inbox;
@@ -29,15 +31,15 @@ use super::{
     encode_event, encode_row,
 };
 
-fn runner() -> RunnerId {
+fn runner_id() -> RunnerId {
     RunnerId::from_random([1; 10])
 }
 
-fn host() -> HostId {
+fn host_id() -> HostId {
     HostId::from_random([2; 10])
 }
 
-fn token() -> TokenId {
+fn token_id() -> TokenId {
     TokenId::from_random([3; 10])
 }
 
@@ -48,7 +50,7 @@ fn labels() -> model::Labels {
     BTreeMap::from([("zone".into(), "a".into()), ("gpu".into(), String::new())])
 }
 
-fn spec() -> model::RunnerSpec {
+fn runner_spec() -> model::RunnerSpec {
     model::RunnerSpec {
         command: vec!["claude".into(), "--flag".into()],
         env: vec![("A".into(), "1".into()), ("A".into(), "2".into())],
@@ -64,21 +66,21 @@ fn spec() -> model::RunnerSpec {
         on_disconnect: model::OnDisconnect::Stop,
         hold_ms: 9,
         restart: model::RestartPolicy::OnFailure,
-        session: Some(session::spec()),
+        session: Some(session::session_spec()),
         no_stdin: true,
-        constraints: Some(placement::constraints()),
+        constraints: Some(placement::sample_constraints()),
         priority: -3,
         together: true,
-        god: "why".into(),
+        god: "why".into(), // The reason for letting the runner exceed its quotas.
         isolation: model::Isolation::User,
         max_runtime_ms: 4,
         token_limit: 5,
         parent: Some(session::parent()),
-        file: Some(quotas::file()),
+        file: Some(quotas::project_file()),
     }
 }
 
-fn exit() -> model::Exit {
+fn sample_exit() -> model::Exit {
     model::Exit {
         code: Some(-1),
         signal: Some(0),
@@ -95,15 +97,15 @@ fn exit() -> model::Exit {
 
 fn observation() -> Observation {
     Observation {
-        runner: runner(),
+        runner: runner_id(),
         epoch: EPOCH,
         rev: 5,
         state: model::RunnerState::Failed,
         pid: 4242,
-        exit: Some(exit()),
+        exit: Some(sample_exit()),
         reason: "why".into(),
         started_at: Some(Millis(0)),
-        fence: model::Fence::PidNamespace,
+        fence: model::KillMechanism::PidNamespace, // Here `fence` means how the host kills a process tree.
     }
 }
 
@@ -113,6 +115,7 @@ fn addresses() -> model::NodeAddresses {
 
 fn cluster_commands() -> Vec<Command> {
     let lease = model::LeaseSettings { ttl_ms: 1, renew_ms: 2, kill_grace_ms: 3, hold_ms: 4, hold_max_ms: 5 };
+    let revoked_keys = vec![([4; 32], Actor::Host(host_id())), ([5; 32], Actor::Node(NodeId(7)))];
     vec![
         Command::InitCluster(Box::new(InitCluster {
             cluster: "0123456789abcdef".parse().unwrap(),
@@ -130,7 +133,7 @@ fn cluster_commands() -> Vec<Command> {
             node_max_version: 8,
         })),
         Command::RaiseIncarnation(RaiseIncarnation { n: 4, nonce: [8; 16], reason: "r".into() }),
-        Command::RegisterKey(RegisterKey { present: [1; 32], new: [2; 32] }),
+        Command::RegisterKey(RegisterKey { current: [1; 32], new: [2; 32] }),
         Command::SetNodeAddress(SetNodeAddress {
             node: NodeId(7),
             addresses: addresses(),
@@ -146,23 +149,24 @@ fn cluster_commands() -> Vec<Command> {
             name: Some("n".parse().unwrap()),
         }),
         Command::ReserveNode(ReserveNode { spki: [3; 32] }),
-        Command::NoteNode(NoteNode { node: NodeId(7), what: NodeNote::ClockOff, text: "t".into() }),
-        Command::CutKeys(CutKeys {
-            keys: vec![([4; 32], Actor::Host(host())), ([5; 32], Actor::Node(NodeId(7)))],
-        }),
+        Command::NoteNode(NoteNode { node: NodeId(7), kind: NodeNote::ClockOff, text: "t".into() }),
+        Command::CutKeys(CutKeys { keys: revoked_keys }),
         Command::Trim(Trim { elapsed_ms: 6, events: EventRetention { age_ms: 1, count: 2, bytes: 3 } }),
         Command::ResetClock(ResetClock { to: Millis(12) }),
+        // Records how far the events have been exported.
         Command::NoteHistory(NoteHistory { upto: EVENT, at: Millis(3), bytes_max: 4, relay: Some(cursor()) }),
-        Command::DropHistory(DropHistory { end: true }),
+        Command::DropHistory(DropHistory { end: true }), // `end` turns the export of events off.
         Command::ChangeCa(ChangeCa {
-            lost_at: 13,
+            lost_at: 13, // The log index at which a node that knew the CA's key was removed.
             ca_cert_der: vec![14],
             ca_key_der: model::SecretBytes::new(vec![15]),
         }),
-        Command::NoteForgotten(NoteForgotten { host: host(), spki: [16; 32] }),
+        // Records a host that the cluster no longer knows, because it was restored from an older backup.
+        Command::NoteForgotten(NoteForgotten { host: host_id(), spki: [16; 32] }),
     ]
 }
 
+/// How far the events have been exported to RabbitMQ. `held` lists the runners, hosts and projects whose events it refuses.
 fn cursor() -> model::RelayCursor {
     model::RelayCursor { upto: EVENT, held: vec![model::Held { key: "k".into(), first: EVENT }] }
 }
@@ -171,21 +175,22 @@ fn runner_commands() -> Vec<Command> {
     let launch = |name: Option<&str>| {
         Command::Launch(Launch {
             project: "p".parse().unwrap(),
-            ids: vec![runner(), RunnerId::from_random([4; 10])],
+            ids: vec![runner_id(), RunnerId::from_random([4; 10])],
             name: name.map(|name| name.parse().unwrap()),
-            spec: spec(),
+            spec: runner_spec(),
             no_queue: true,
         })
     };
     let kill = |selector| Command::Kill(Kill { selector, force: true });
-    let report = Report { host: host(), host_epoch: EPOCH, connection: 3, observations: vec![observation()] };
+    let report =
+        Report { host: host_id(), host_epoch: EPOCH, connection: 3, observations: vec![observation()] };
     vec![
         quotas::create_project(),
-        quotas::set(),
+        quotas::set_resource_quotas(),
         Command::SetQuota(SetQuota { project: "p".parse().unwrap(), max_runners: 9 }),
         launch(None),
         launch(Some("n")),
-        Command::Assign(Assign { placements: vec![Placement { runner: runner(), host: host() }] }),
+        Command::Assign(Assign { placements: vec![Placement { runner: runner_id(), host: host_id() }] }),
         Command::Report(report),
         kill(Selector::Runners(vec!["a".into(), "b".into()])),
         kill(Selector::Project("p".parse().unwrap())),
@@ -200,13 +205,13 @@ fn host_and_token_commands() -> Vec<Command> {
         cpu_milli: 2,
         memory_bytes: 3,
         features: vec!["cgroup2".into()],
-        fence: model::Fence::Weak,
+        fence: model::KillMechanism::Weak,
     };
     let redeem = |joiner| {
-        Command::RedeemToken(RedeemToken { token: token(), secret_sha256: [7; 32], spki: [8; 32], joiner })
+        Command::RedeemToken(RedeemToken { token: token_id(), secret_sha256: [7; 32], spki: [8; 32], joiner })
     };
     let connect = HostConnect {
-        host: host(),
+        host: host_id(),
         boot_id: "b".into(),
         facts,
         agent_version: "0.1".into(),
@@ -217,48 +222,47 @@ fn host_and_token_commands() -> Vec<Command> {
     };
     vec![
         Command::HostConnect(connect),
-        Command::HostUnreachable(HostUnreachable { host: host(), host_epoch: EPOCH }),
-        Command::HostReachable(HostReachable { host: host(), host_epoch: EPOCH }),
+        Command::HostUnreachable(HostUnreachable { host: host_id(), host_epoch: EPOCH }),
+        Command::HostReachable(HostReachable { host: host_id(), host_epoch: EPOCH }),
         Command::CordonHost(CordonHost { host: "h".into(), cordoned: true }),
         Command::LabelHost(LabelHost { host: "h".into(), set: labels(), remove: vec!["x".into()] }),
         Command::RemoveHost(RemoveHost { host: "h".into(), force: true }),
         Command::CreateToken(CreateToken {
-            id: token(),
+            id: token_id(),
             role: model::Role::User,
             ttl_ms: 5,
             labels: labels(),
             secret_sha256: [7; 32],
             roles: Some(Arc::default()),
         }),
-        Command::RevokeToken(RevokeToken { id: token() }),
-        redeem(Joiner::Host { id: host(), name: Some("h".parse().unwrap()), labels: labels(), slots: 8 }),
+        Command::RevokeToken(RevokeToken { id: token_id() }),
+        redeem(Joiner::Host { id: host_id(), name: Some("h".parse().unwrap()), labels: labels(), slots: 8 }),
         redeem(Joiner::Node { addresses: addresses(), version: "v".into(), max_version: 2 }),
         redeem(Joiner::User { name: None }),
     ]
 }
 
-fn fence_commands() -> Vec<Command> {
-    let runners = vec![model::Covered { runner: runner(), epoch: EPOCH }];
+/// To *fence* a silent host is to declare its runners dead. Those runners are then *covered*. `LeaseBounded` records that a host
+/// has set deadlines for its runners, which a cluster's only host does not do. *Maintenance* is an announced downtime of the
+/// nodes. The field `maintenance` is the log index of the entry that announced the latest downtime that the host knew of.
+fn host_failure_commands() -> Vec<Command> {
+    let runners = vec![model::CoveredEpoch { runner: runner_id(), epoch: EPOCH }];
     let later = Epoch { index: 78, ..EPOCH };
+    let fence_host = FenceHost { host: host_id(), host_epoch: later, waited_ms: 5, runners: runners.clone() };
     vec![
-        Command::FenceHost(FenceHost {
-            host: host(),
-            host_epoch: later,
-            waited_ms: 5,
-            runners: runners.clone(),
-        }),
-        Command::LeaseBounded(LeaseBounded { host: host(), host_epoch: EPOCH, maintenance: 8 }),
-        Command::ConfirmReboot(ConfirmReboot { host: host(), host_epoch: later, waited_ms: 6, runners }),
-        Command::StopWaitingForHost(StopWaitingForHost { host: host(), waited_ms: 7 }),
+        Command::FenceHost(fence_host),
+        Command::LeaseBounded(LeaseBounded { host: host_id(), host_epoch: EPOCH, maintenance: 8 }),
+        Command::ConfirmReboot(ConfirmReboot { host: host_id(), host_epoch: later, waited_ms: 6, runners }),
+        Command::StopWaitingForHost(StopWaitingForHost { host: host_id(), waited_ms: 7 }),
         Command::DeclareRunnerDead(DeclareRunnerDead { runner: "r".into(), seen: None }),
         Command::DeclareHostDead(DeclareHostDead { host: "h".into(), seen: Some(EPOCH) }),
         Command::DrainHost(DrainHost { host: "h".into() }),
     ]
 }
 
-fn entry(command: Command) -> Entry {
+fn entry_for_command(command: Command) -> Entry {
     Entry {
-        actor: Actor::Host(host()),
+        actor: Actor::Host(host_id()),
         request_id: Some(Uuid::from_u128(77)),
         at: Millis(u64::MAX),
         term: Some(0),
@@ -271,13 +275,13 @@ fn every_command_round_trips() {
     let mut commands = cluster_commands();
     commands.extend(runner_commands());
     commands.extend(host_and_token_commands());
-    commands.extend(fence_commands());
+    commands.extend(host_failure_commands());
     let mut names: Vec<&str> = commands.iter().map(Command::name).collect();
     names.dedup();
-    assert_eq!(names.len(), 41, "one of each kind but the batch: {names:?}");
-    commands.push(Command::Batch(commands.iter().cloned().map(entry).collect()));
+    assert_eq!(names.len(), 41, "expected every kind of command except `Batch`: {names:?}");
+    commands.push(Command::Batch(commands.iter().cloned().map(entry_for_command).collect()));
     for command in commands {
-        let entry = entry(command);
+        let entry = entry_for_command(command);
         assert_eq!(decode_entry(encode_entry(&entry)).unwrap(), entry);
         let minimal = Entry { request_id: None, term: None, actor: Actor::System, ..entry };
         assert_eq!(decode_entry(encode_entry(&minimal)).unwrap(), minimal);
@@ -285,18 +289,20 @@ fn every_command_round_trips() {
 }
 
 #[test]
-fn a_batch_encoded_from_its_parts_equals_the_batch_encoded_whole() {
-    let entries: Vec<Entry> = runner_commands().into_iter().chain(cluster_commands()).map(entry).collect();
-    let parts: Vec<_> = entries.iter().map(encode_entry).collect();
+fn joining_encoded_entries_gives_the_same_bytes_as_encoding_a_batch_command() {
+    let entries: Vec<Entry> =
+        runner_commands().into_iter().chain(cluster_commands()).map(entry_for_command).collect();
+    let encoded_entries: Vec<_> = entries.iter().map(encode_entry).collect();
     for at in [Millis(0), Millis(u64::MAX)] {
-        let whole = Entry { command: Command::Batch(entries.clone()), ..empty_batch(at) };
-        assert_eq!(encode_batch(at, parts.iter()), encode_entry(&whole));
+        let batch = Entry { command: Command::Batch(entries.clone()), ..empty_batch(at) };
+        assert_eq!(encode_batch(at, encoded_entries.iter()), encode_entry(&batch));
     }
 }
 
+/// `Bounding` means that the host is switching to deadlines. `widened_ms` is how much maintenance has extended the host's lease.
 fn host_row() -> model::HostRecord {
     model::HostRecord {
-        id: host(),
+        id: host_id(),
         name: "h".parse().unwrap(),
         state: model::HostState::Unreachable,
         labels: labels(),
@@ -304,7 +310,7 @@ fn host_row() -> model::HostRecord {
         cpu_milli: 2,
         memory_bytes: 3,
         features: vec!["f".into()],
-        fence: model::Fence::Unknown,
+        fence: model::KillMechanism::Unknown,
         boot_id: "b".into(),
         previous_boot_id: "a".into(),
         host_epoch: Some(EPOCH),
@@ -316,10 +322,10 @@ fn host_row() -> model::HostRecord {
         since: Millis(8),
         agent_version: "v".into(),
         fenced: Some(Epoch { index: 76, ..EPOCH }),
-        covered: BTreeMap::from([(runner(), EPOCH)]),
+        covered: BTreeMap::from([(runner_id(), EPOCH)]),
         rebooted: Some(model::Reboot { old: Epoch { index: 75, ..EPOCH }, at: EPOCH }),
         lease: model::HostLease { ttl_ms: 9, bound: model::LeaseBound::Bounding, widened_ms: 10 },
-        unlisted: true,
+        unlisted: true, // The host has not sent its list of runners since a recovery.
         draining: true,
         cloned: true,
         unknown_runners: 11,
@@ -331,7 +337,7 @@ fn host_row() -> model::HostRecord {
 
 fn token_row(state: model::TokenState) -> Row {
     Row::from(model::TokenRecord {
-        id: token(),
+        id: token_id(),
         role: model::Role::Host,
         secret_sha256: [1; 32],
         labels: labels(),
@@ -343,7 +349,7 @@ fn token_row(state: model::TokenState) -> Row {
     })
 }
 
-fn dedup_row(reply: model::StoredReply) -> Row {
+fn remembered_request_row(reply: model::StoredReply) -> Row {
     Row::from(model::DedupRecord {
         actor: Actor::Node(NodeId(1)),
         request_id: Uuid::from_u128(2),
@@ -353,7 +359,7 @@ fn dedup_row(reply: model::StoredReply) -> Row {
     })
 }
 
-fn small_rows() -> Vec<Row> {
+fn miscellaneous_rows() -> Vec<Row> {
     vec![
         Row::Cluster(Arc::new(model::ClusterRecord {
             id: "0123456789abcdef".parse().unwrap(),
@@ -371,11 +377,11 @@ fn small_rows() -> Vec<Row> {
                 ca_key_der: model::SecretBytes::new(vec![10]),
                 until: Millis(11),
             }],
-            ca_lost_at: 12,
+            ca_lost_at: 12, // The log index at which a node that knew the CA's key was removed.
             has_store: false,
             resources: [("licence".into(), 5)].into(),
             began_with_roles: true,
-            quotas: quotas::file().quotas,
+            quotas: quotas::project_file().quotas,
             configured_quotas: "q".into(),
         })),
         Row::Clock(model::ClockRecord { now: Millis(1), age: Millis(2), dedup_floor: Millis(3) }),
@@ -396,15 +402,15 @@ fn small_rows() -> Vec<Row> {
                 expires_at: Millis(9),
             })),
             spki: [1; 32],
-            identity: Actor::Host(host()),
+            identity: Actor::Host(host_id()),
             registered_at: Millis(2),
-            token: Some(token()),
+            token: Some(token_id()),
             removed: true,
         }),
-        quotas::project(),
-        segment(None),
-        segment(Some(model::ChainRecord { before: [8; 32], head: [9; 32] })),
-        Row::from(model::HistoryRecord {
+        quotas::project_row(),
+        event_segment_row(None),
+        event_segment_row(Some(model::ChainRecord { before: [8; 32], head: [9; 32] })),
+        Row::from(model::ExportRecord {
             upto: EVENT,
             at: Millis(1),
             bytes_max: 2,
@@ -415,7 +421,7 @@ fn small_rows() -> Vec<Row> {
     ]
 }
 
-fn segment(chain: Option<model::ChainRecord>) -> Row {
+fn event_segment_row(chain: Option<model::ChainRecord>) -> Row {
     let (first, last) = (EVENT, EVENT);
     Row::Segment(model::SegmentRecord { first, last, count: 1, bytes: 2, newest: Millis(3), chain })
 }
@@ -423,32 +429,32 @@ fn segment(chain: Option<model::ChainRecord>) -> Row {
 #[test]
 fn every_row_round_trips() {
     use model::{StoredReply, TokenState};
-    let used = TokenState::Used { spki: [4; 32], identity: Actor::Host(host()), at: Millis(5) };
+    let used = TokenState::Used { spki: [4; 32], identity: Actor::Host(host_id()), at: Millis(5) };
     let states = [TokenState::Unused, used, TokenState::Revoked { at: Millis(6) }];
     let replies = [
         StoredReply::Done,
         StoredReply::Project("p".parse().unwrap()),
-        StoredReply::Launched { runners: vec![runner()], count: 3, queued: "quota_reached".into() },
-        StoredReply::Stopping { runners: vec![runner()], count: 1 },
-        StoredReply::Restarted(runner()),
-        StoredReply::Host(host()),
-        StoredReply::Token(token()),
+        StoredReply::Launched { runners: vec![runner_id()], count: 3, queued: "quota_reached".into() },
+        StoredReply::Stopping { runners: vec![runner_id()], count: 1 },
+        StoredReply::Restarted(runner_id()),
+        StoredReply::Host(host_id()),
+        StoredReply::Token(token_id()),
     ];
-    let mut rows = small_rows();
-    rows.extend(session::rows());
-    rows.push(channel::row());
+    let mut rows = miscellaneous_rows();
+    rows.extend(session::sample_rows());
+    rows.push(channel::sample_row());
     rows.extend(people::rows());
-    rows.extend(inbox::rows());
-    rows.extend(spending::rows());
+    rows.extend(inbox::sample_rows());
+    rows.extend(spending::sample_rows());
     rows.push(Row::from(host_row()));
     rows.push(Row::from(runner::full_row()));
-    rows.push(Row::from(runner::plain_row()));
+    rows.push(Row::from(runner::sparse_row()));
     rows.extend(states.map(token_row));
-    rows.extend(replies.map(dedup_row));
+    rows.extend(replies.map(remembered_request_row));
     let mut tables: Vec<model::Table> = rows.iter().map(Row::table).collect();
     tables.sort_unstable();
     tables.dedup();
-    assert_eq!(tables, model::Table::ALL, "one of each table at least");
+    assert_eq!(tables, model::Table::ALL, "the test must include at least one row of each table");
     for row in rows {
         assert_eq!(decode_row(&encode_row(&row)).unwrap(), row);
     }
@@ -463,9 +469,9 @@ fn every_kind_of_event_round_trips() {
             actor: Actor::User("u".parse().unwrap()),
             kind: *kind,
             project: Some("p".parse().unwrap()),
-            runner: Some(runner()),
+            runner: Some(runner_id()),
             epoch: Some(EPOCH),
-            host: Some(host()),
+            host: Some(host_id()),
             host_name: Some("h".parse().unwrap()),
             reason: "r".into(),
             audit: None,
@@ -484,10 +490,10 @@ fn every_kind_of_event_round_trips() {
 
 #[test]
 fn p22_data_from_a_newer_version_is_refused_not_skipped() {
-    // A row with field number 900, which no version uses yet.
+    // Rule P22 is in docs/protocol.md. These bytes encode a row with protobuf field number 900, which no version uses yet.
     assert_eq!(decode_row(&[0xa2, 0x38, 0x00]), Err(RecordError::Unknown("table")));
     let mut stored = super::Stored::store(&runner::full_row());
-    stored.state = 99;
+    stored.state = 99; // No runner state has this number.
     let row = stratavore_proto::raft::Row { row: Some(stratavore_proto::raft::row::Row::Runner(stored)) };
     let bytes = prost::Message::encode_to_vec(&row);
     assert_eq!(decode_row(&bytes), Err(RecordError::Unknown("runner state")));

@@ -1,13 +1,17 @@
-//! Maps the rows of the replicated state to and from protobuf. The types and their fields are documented in the `model` crate.
+//! Maps the rows of the replicated state to and from protobuf. A *row* is one stored record, such as a host or a user. The types
+//! and their fields are documented in the `model` crate.
 //!
-//! The macros are in `fields.rs`. `choice!` maps an enum to a `oneof`. `message!(Struct as Message { … })` maps a struct to a message:
+//! The macros are defined in `fields.rs`. `choice!` maps an enum to a protobuf `oneof`; its string argument names the `oneof` in
+//! errors. `message!(Struct as Message { … })` maps a struct to a protobuf message, and lists the fields in these forms:
 //!
 //! - `a` is a field with the same name in both.
 //! - `a: b` is called `a` in the struct and `b` in the message.
 //! - `a: T { c: d }` flattens the nested struct `a` of type `T`: its field `c` is the message's field `d`.
 //!
-//! [`Stored`] converts a whole value, and [`Field`] converts a value that is a field of a message. Their methods `store` and `put`
-//! convert to protobuf, and `load` and `take` convert back.
+//! Where the two names of a field are unrelated, as in `requested_host: wish`, the message has kept an older name.
+//!
+//! The trait [`Stored`] converts a whole value: `store` converts to protobuf, and `load` converts back. The trait [`Field`] does
+//! the same for a value that is a field of a message, with `put` and `take`.
 
 use model::{Row, StoredReply, TokenState, Want};
 use stratavore_model as model;
@@ -67,6 +71,11 @@ message!(model::ProjectRecord as ProjectRow {
     max_cpu_milli, max_memory_bytes, time_zone, file, isolation: isolated
 });
 
+// The cluster *fences* a host that has stopped responding: it declares runners on that host dead. `covered` lists those runners.
+// Fencing ends the *host epoch*, which began when the cluster accepted the host's connection. `fenced` is the host epoch that
+// ended last.
+//
+// The field `fence` of a host or runner is unrelated. It is the mechanism with which the host kills a runner's processes.
 message!(model::HostRecord as HostRow {
     id, name, state, labels, slots, cpu_milli, memory_bytes, features, fence, boot_id, previous_boot_id, host_epoch,
     connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version, fenced, covered,
@@ -101,8 +110,9 @@ message!(model::TokenRecord as TokenRow {
 message!(model::DedupRecord as DedupRow { actor, request_id, payload, at: at_ms, reply });
 message!(model::SegmentRecord as SegmentRow { first, last, count, bytes, newest: newest_ms, chain });
 message!(model::ChainRecord as Chain { before, head });
-message!(model::HistoryRecord as HistoryRow { upto, at: at_ms, bytes_max, alarmed, dropped, relay });
+message!(model::ExportRecord as HistoryRow { upto, at: at_ms, bytes_max, alarmed, dropped, relay });
 
+/// `Want` says whether a runner (a command that the cluster runs) should run or stop. An absent field means that it should run.
 impl Field for Want {
     type Pb = Option<pb::StopWanted>;
 
@@ -118,8 +128,9 @@ impl Field for Want {
     }
 }
 
-/// `Marks` holds optional facts about a runner. The message is left out when none is set, so that a row that this program's first
-/// release wrote is still encoded to the same bytes.
+/// `Marks` holds optional facts about a runner, such as its deadline or that its host has rebooted (`boot`). In Stratavore's
+/// first release, a runner's row had no field `marks`. That field is left out when no fact is set, so that a row written by that
+/// release is still encoded to the same bytes.
 impl Field for model::Marks {
     type Pb = Option<pb::Marks>;
 
@@ -166,6 +177,7 @@ impl Field for model::Marks {
     }
 }
 
+/// `TokenState` belongs to a one-time token for joining the cluster. `spki` is the hash of the public key that joined with it.
 impl Field for TokenState {
     type Pb = Option<pb::token_row::State>;
 
@@ -194,6 +206,7 @@ impl Field for TokenState {
     }
 }
 
+/// `StoredReply` is the reply to a request, kept in a `Dedup` (deduplication) row so that a retry gets the same reply.
 impl Field for StoredReply {
     type Pb = Option<pb::dedup_row::Reply>;
 

@@ -1,6 +1,11 @@
-//! Maps token usage, budgets, charges and the rate limits of model providers to and from protobuf. The types are documented in
-//! `model/src/spending/`. `message!(Struct as Message { fields })` implements both conversions, and `a: b` in it means that the struct's
-//! field `a` is called `b` in the message. `scalar!` does the same for a plain value, and `choice!` for an enum stored as a `oneof`.
+//! Converts the records about spending at language-model providers to and from protobuf: usage, budgets, lines of the bill,
+//! rate limits and prices. The types and their fields are documented in `model/src/spending/`.
+//!
+//! Three macros each implement the conversions in both directions:
+//! - `message!(Struct as Message { fields })` is for a struct. An entry `a: b` means that the struct's field `a` is called `b`
+//!   in the message.
+//! - `scalar!` is for a type that is stored as a single value, such as a string.
+//! - `choice!` is for an enum that is stored as a `oneof`. Its string argument describes the enum in error messages.
 
 use stratavore_model::spending::{self, Spending};
 use stratavore_proto::raft as pb;
@@ -8,11 +13,11 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, choice, message, scalar};
 
-/// Implements the conversions for enums that are stored as their name.
+/// Implements the conversions for enums that are stored as the name of their variant.
 macro_rules! stored_by_name {
     ($($type:ident),*) => {
-        $(scalar!(spending::$type as String: |word: &Self| word.as_str().to_owned(), |word: String| {
-            Self::parse(&word).ok_or(RecordError::Unknown("kind of budget"))
+        $(scalar!(spending::$type as String: |value: &Self| value.as_str().to_owned(), |name: String| {
+            Self::parse(&name).ok_or(RecordError::Unknown("period, unit or action of a budget"))
         });)*
     };
 }
@@ -20,6 +25,7 @@ macro_rules! stored_by_name {
 stored_by_name!(Period, Unit, Action);
 choice!(Spending as pb::spending_row::Row, "row of spending", [Budget, Charge, Limit, Meter, Prices]);
 
+/// `store` converts to protobuf, and `load` converts back. Neither does any I/O.
 impl Stored for Spending {
     type Pb = pb::SpendingRow;
 
@@ -33,14 +39,19 @@ impl Stored for Spending {
     }
 }
 
+// A *grant* is a part of a budget that a host is allowed to spend without asking again. A *ledger* is a host's local count of
+// usage, and a *reading* is a running total from a ledger. A *charge* is a line of the bill. A *meter* holds the readings and
+// grants of one *epoch*, which is one run of a session's coding agent. Each new start of the agent begins a new epoch.
 message!(spending::Usage as Usage { requests, input, output, cache_read, cache_write, micro_usd });
 message!(spending::Cost as Cost { tokens, micro_usd });
 message!(spending::Item as UsageItem { model, account, subscription, estimated, unpriced });
 message!(spending::Reading as Reading { ledger, item, usage });
+// `opened` is the Raft log position at which the budget's current period began.
 message!(spending::Grant as BudgetGrant { budget, opened, left });
 message!(spending::Window as BudgetWindow { since: since_ms, until: until_ms });
 message!(spending::LimitWindow as LimitWindow { name, percent_left, resets_at: resets_at_ms });
 message!(spending::Total as UsageTotal { reading, age_ms });
+// `running` is the maximum cost of the model requests in flight, and `next` the estimated cost of one that waits for a grant.
 message!(spending::GrantRequest as GrantAsk { revision, running, next });
 message!(spending::UsageReport as UsageReport {
     session, epoch, project, account, totals, unproxied, ask, limits, closed
@@ -50,8 +61,10 @@ message!(spending::Budget as BudgetRow {
 });
 message!(spending::Charge as ChargeRow { day, project, person, host, item, usage });
 message!(spending::Limit as LimitRow { account, model, until: until_ms, windows, seen_at: seen_at_ms });
+// If a grant was refused, `refusal` is the message for the user, and `refused` is the cost of the model request that needed the
+// grant. That request fails if `stop` is set, and waits otherwise.
 message!(spending::Meter as MeterRow {
-    session, epoch, host, runner, project, person, account, readings, grants, revision, refusal, stop, closed, changed_at: changed_at_ms,
-    refused
+    session, epoch, host, runner, project, person, account, readings, grants, revision, refusal, stop, closed,
+    changed_at: changed_at_ms, refused
 });
 message!(spending::Prices as PricesRow { text });

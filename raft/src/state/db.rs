@@ -1,6 +1,7 @@
-//! One state database on disk. It holds the rows of the replicated state, the events, and a few single values (cells), such as the
-//! applied position. One cell holds the digest, a hash over all rows, which reveals rows that were changed outside the program (rule P24
-//! in docs/protocol.md).
+//! The RocksDB database that stores the replicated state on disk. It holds the state's *rows* (records such as a host or a user),
+//! the *event log* (a list of what has happened in the cluster), and a few single values called *cells*, such as the id of the
+//! last applied Raft entry. One cell holds the *digest*, a hash over all rows. It reveals rows that were changed by a disk fault
+//! or by another program (rule P24 in docs/protocol.md).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,15 +14,16 @@ use stratavore_model as model;
 use stratavore_proto::raft as pb;
 
 use crate::codec;
-use crate::db::{self, FORMAT, META, ROWS, family, to_io};
+use crate::db::{self, FORMAT_VERSION, META, ROWS, column_family, to_io_error};
 use crate::error::OpenError;
-use crate::record::position::{
-    decode, log_id_from_pb, log_id_to_pb, stored_membership_from_pb, stored_membership_to_pb,
+use crate::record::raft_types::{
+    decode_message, log_id_from_pb, log_id_to_pb, stored_membership_from_pb, stored_membership_to_pb,
 };
 use crate::record::{Stored, decode_row};
 use crate::types::{LogId, StoredMembership};
 
-/// The single values in the `meta` column family. The numbers are stored on disk as keys, so they must never be changed or reused.
+/// The single values in the `meta` column family. The numbers are stored on disk as keys, so they must never be changed or
+/// reused.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Cell {
     Applied = 1,
@@ -41,18 +43,24 @@ pub(crate) struct Identity {
 
 impl Identity {
     pub(crate) fn to_pb(&self) -> pb::StoreIdentity {
-        pb::StoreIdentity { node_id: self.node_id.0, cluster_id: self.cluster_id.to_string(), format: FORMAT }
+        pb::StoreIdentity {
+            node_id: self.node_id.0,
+            cluster_id: self.cluster_id.to_string(),
+            format: FORMAT_VERSION,
+        }
     }
 
-    /// Checks that `found`, the identity stored in the database in `dir`, equals this one, and that its storage format is supported.
+    /// Checks that the database in `dir` belongs to this node and cluster, and that its storage format is supported. `found` is
+    /// the identity that is stored in that database.
     pub(crate) fn check(&self, dir: &Path, found: Option<pb::StoreIdentity>) -> Result<(), OpenError> {
-        let found =
-            found.ok_or_else(|| db::corrupt(dir.to_path_buf(), "the database has no node and cluster id"))?;
-        if found.format > FORMAT {
+        let found = found.ok_or_else(|| {
+            db::corruption_error(dir.to_path_buf(), "the database has no node and cluster id")
+        })?;
+        if found.format > FORMAT_VERSION {
             return Err(OpenError::UnknownFormat {
                 dir: dir.to_path_buf(),
                 found: found.format,
-                known: FORMAT,
+                known: FORMAT_VERSION,
             });
         }
         let describe = |node: u64, cluster: &str| format!("node {node} of cluster {cluster}");
@@ -67,7 +75,8 @@ impl Identity {
     }
 }
 
-/// An open state database. If a newer database has superseded it, dropping it deletes its directory.
+/// An open state database. Installing a Raft snapshot creates a new database, which supersedes this one. Dropping a superseded
+/// database deletes its directory.
 #[derive(Debug)]
 pub(crate) struct StateDb {
     /// `None` only while this value is being dropped.
@@ -105,7 +114,7 @@ impl StateDb {
     }
 
     /// Marks the directory for deletion when this value is dropped.
-    pub(crate) fn supersede(&self) {
+    pub(crate) fn mark_superseded(&self) {
         self.superseded.store(true, Ordering::Relaxed);
     }
 
@@ -115,13 +124,13 @@ impl StateDb {
 
     fn read_cell<M: Message + Default>(&self, cell: Cell) -> io::Result<Option<M>> {
         let db = self.db()?;
-        let Some(value) = db.get_cf(family(db, META)?, [cell as u8]).map_err(to_io)? else {
+        let Some(value) = db.get_cf(column_family(db, META)?, [cell as u8]).map_err(to_io_error)? else {
             return Ok(None);
         };
-        // `codec::open` verifies the value's checksum, and that it was written for this cell.
-        let record =
-            codec::open(cell as u64, &value).map_err(|error| invalid(format!("cell {cell:?}: {error}")))?;
-        Ok(Some(decode(record.body)?))
+        // This verifies the value's checksum, and that it was written for this cell.
+        let record = codec::verify_and_unwrap(cell as u64, &value)
+            .map_err(|error| invalid_data(format!("cell {cell:?}: {error}")))?;
+        Ok(Some(decode_message(record.body)?))
     }
 
     pub(crate) fn identity(&self) -> io::Result<Option<pb::StoreIdentity>> {
@@ -145,29 +154,32 @@ impl StateDb {
         Ok(stored.map(model::EventId::load).transpose()?)
     }
 
-    /// The digest that was written with the rows. A database of the first release has none.
+    /// The digest that was written with the rows. Returns `None` for a database from Stratavore's first release, which stored
+    /// no digest.
     pub(crate) fn digest(&self) -> io::Result<Option<[u8; 32]>> {
         let db = self.db()?;
-        let value = db.get_cf(family(db, META)?, [Cell::Digest as u8]).map_err(to_io)?;
-        value.map(|value| open_digest(&value)).transpose()
+        let value = db.get_cf(column_family(db, META)?, [Cell::Digest as u8]).map_err(to_io_error)?;
+        value.map(|value| decode_digest(&value)).transpose()
     }
 
     /// Compares the digest of `loaded` with the stored digest. Returns a description of the damage if they differ.
-    pub(crate) fn damage(&self, loaded: &model::State) -> io::Result<Option<String>> {
+    pub(crate) fn check_digest(&self, loaded: &model::State) -> io::Result<Option<String>> {
         let written = self.digest()?;
         Ok(written.filter(|written| *written != loaded.digest()).map(|_| altered_rows_message(&self.path)))
     }
 
-    /// Rereads every row from one consistent view of the database, and compares their digest with the stored one. Returns a description
-    /// of the damage if they differ. This is slow.
-    pub(crate) fn scrub(&self) -> io::Result<Option<String>> {
+    /// Rereads every row from one consistent view of the database, and compares their digest with the stored one. Returns a
+    /// description of the damage if they differ. This is slow.
+    pub(crate) fn check_rows_on_disk(&self) -> io::Result<Option<String>> {
         let db = self.db()?;
         let view = db.snapshot();
-        let Some(written) = view.get_cf(family(db, META)?, [Cell::Digest as u8]).map_err(to_io)? else {
+        let Some(written) =
+            view.get_cf(column_family(db, META)?, [Cell::Digest as u8]).map_err(to_io_error)?
+        else {
             return Ok(None);
         };
-        let written = open_digest(&written)?;
-        let rows = view.iterator_cf(family(db, ROWS)?, IteratorMode::Start);
+        let written = decode_digest(&written)?;
+        let rows = view.iterator_cf(column_family(db, ROWS)?, IteratorMode::Start);
         Ok((read_rows(rows, |rows| model::State::digest_of(rows))? != written)
             .then(|| altered_rows_message(&self.path)))
     }
@@ -175,7 +187,7 @@ impl StateDb {
     /// Decodes all rows into a state. Fails if a row is stored under the wrong key.
     pub(crate) fn load(&self) -> io::Result<model::State> {
         let db = self.db()?;
-        read_rows(db.iterator_cf(family(db, ROWS)?, IteratorMode::Start), |rows| {
+        read_rows(db.iterator_cf(column_family(db, ROWS)?, IteratorMode::Start), |rows| {
             model::State::from_rows(rows)
         })
     }
@@ -183,51 +195,51 @@ impl StateDb {
     /// The digest of the state that [`Self::load`] would return.
     pub(crate) fn digest_of_rows(&self) -> io::Result<[u8; 32]> {
         let db = self.db()?;
-        read_rows(db.iterator_cf(family(db, ROWS)?, IteratorMode::Start), |rows| {
+        read_rows(db.iterator_cf(column_family(db, ROWS)?, IteratorMode::Start), |rows| {
             model::State::digest_of(rows)
         })
     }
 }
 
 /// A key and its value, as a RocksDB iterator yields them.
-type Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
+type KeyValueResult = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 
-/// Passes the rows to `consume` as an iterator, because all rows together may take a gigabyte. The iterator ends at the first row
-/// that cannot be read, and that row's error is returned.
+/// Passes the rows to `consume` one at a time, because all rows together can take a gigabyte of memory. If a row cannot be
+/// read, the iterator ends there, and this function returns the error instead of the result of `consume`.
 fn read_rows<T>(
-    items: impl Iterator<Item = Item>,
+    items: impl Iterator<Item = KeyValueResult>,
     consume: impl FnOnce(&mut dyn Iterator<Item = model::Row>) -> T,
 ) -> io::Result<T> {
-    let mut failed = None;
+    let mut first_error = None;
     let result =
-        consume(&mut items.map_while(|item| read_row(item).map_err(|error| failed = Some(error)).ok()));
-    failed.map_or(Ok(result), Err)
+        consume(&mut items.map_while(|item| read_row(item).map_err(|error| first_error = Some(error)).ok()));
+    first_error.map_or(Ok(result), Err)
 }
 
-fn read_row(item: Item) -> io::Result<model::Row> {
-    let (key, value) = item.map_err(to_io)?;
+fn read_row(item: KeyValueResult) -> io::Result<model::Row> {
+    let (key, value) = item.map_err(to_io_error)?;
     let row = decode_row(&value)?;
     if row_key(&row.key()) != *key {
-        return Err(invalid(format!("a row of {:?} is stored under the wrong key", row.table())));
+        return Err(invalid_data(format!("a row of {:?} is stored under the wrong key", row.table())));
     }
     Ok(row)
 }
 
 /// Verifies and decodes the stored value of the digest's cell.
-fn open_digest(value: &[u8]) -> io::Result<[u8; 32]> {
-    let record = codec::open(Cell::Digest as u64, value)
-        .map_err(|error| invalid(format!("cell {:?}: {error}", Cell::Digest)))?;
-    record.body.try_into().map_err(|_| invalid("a digest must be 32 bytes".into()))
+fn decode_digest(value: &[u8]) -> io::Result<[u8; 32]> {
+    let record = codec::verify_and_unwrap(Cell::Digest as u64, value)
+        .map_err(|error| invalid_data(format!("cell {:?}: {error}", Cell::Digest)))?;
+    record.body.try_into().map_err(|_| invalid_data("a digest must be 32 bytes".into()))
 }
 
 fn altered_rows_message(path: &Path) -> String {
     format!(
-        "the rows in {} are not those that were written: their digest differs; the disk or a program changed them",
+        "the rows in {} are not those that were written: their digest differs; a disk fault or another program changed them",
         path.display()
     )
 }
 
-fn invalid(detail: String) -> io::Error {
+fn invalid_data(detail: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
 
@@ -239,8 +251,11 @@ pub(crate) fn row_key(key: &model::RowKey) -> Vec<u8> {
 }
 
 fn put_cell(db: &DB, batch: &mut WriteBatch, cell: Cell, body: &[u8]) -> io::Result<()> {
-    // `codec::seal` adds a checksum. Only log entries are chained to a predecessor's checksum, so a cell passes 0 for that.
-    batch.put_cf(family(db, META)?, [cell as u8], codec::seal(cell as u64, 0, body).0);
+    // Cells are wrapped in the same format as Raft log entries. That format includes the checksum of the previous entry, which
+    // does not exist for a cell.
+    let previous_checksum = 0;
+    let (value, _checksum) = codec::wrap_with_checksum(cell as u64, previous_checksum, body);
+    batch.put_cf(column_family(db, META)?, [cell as u8], value);
     Ok(())
 }
 
@@ -264,12 +279,12 @@ pub(crate) fn put_digest(db: &DB, batch: &mut WriteBatch, digest: &[u8; 32]) -> 
     put_cell(db, batch, Cell::Digest, digest)
 }
 
-pub(crate) fn put_trimmed(db: &DB, batch: &mut WriteBatch, upto: &model::EventId) -> io::Result<()> {
+pub(crate) fn put_trimmed_upto(db: &DB, batch: &mut WriteBatch, upto: &model::EventId) -> io::Result<()> {
     put_cell(db, batch, Cell::TrimmedUpto, &upto.store().encode_to_vec())
 }
 
 /// The name of a snapshot's directory: `TERM-INDEX`, or `empty` before any entry is applied.
-pub(crate) fn position_name(id: Option<&LogId>) -> String {
+pub(crate) fn snapshot_dir_name(id: Option<&LogId>) -> String {
     id.map_or_else(|| "empty".into(), |id| format!("{}-{}", id.committed_leader_id().term, id.index()))
 }
 

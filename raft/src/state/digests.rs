@@ -1,8 +1,9 @@
-//! Compares the states of the nodes by their digests, which are hashes over all rows (rule P24 in docs/protocol.md). Digests are
-//! comparable only at the same log index, so each node remembers its digests at some recent indexes.
+//! Compares the nodes' copies of the replicated state by their digests (rule P24 in docs/protocol.md). A digest is a hash over
+//! all rows of the state. Digests are comparable only at the same Raft log index, so each node remembers its digests at some
+//! recent indexes.
 //!
-//! The caller quarantines a node that differs from a majority of the voters. Such a node serves nothing until it has copied another
-//! node's state.
+//! This module only reports the result. A node that learns that it differs from a majority of the voters then quarantines itself:
+//! it serves nothing until it has copied another node's state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,20 +21,21 @@ use crate::state::store::StateStore;
 /// Every node records its digest at each index that is a multiple of this, so that nodes have an index in common.
 const RECORD_EVERY: u64 = 16;
 
-/// How many digests a node remembers. A node can be 16,384 entries behind the others and still be compared.
+/// How many digests a node remembers. They span 1024 × 16 log entries, so a node that is up to that many entries behind the
+/// others can still be compared with them.
 const RECORDED_MAX: usize = 1024;
 
-/// A peer that takes longer counts as unresponsive this time.
+/// A peer that takes longer than this to answer is left out of the current comparison.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) type Digest = [u8; 32];
 
 /// Whether nodes record their digest at this log index.
-pub(crate) fn is_recorded(index: u64) -> bool {
+pub(crate) fn should_record_at(index: u64) -> bool {
     index.is_multiple_of(RECORD_EVERY)
 }
 
-/// The digests of the last recorded positions, oldest first.
+/// The most recently recorded digests, each with its log index, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
     recorded: Mutex<VecDeque<(u64, Digest)>>,
@@ -58,59 +60,64 @@ impl Digests {
         self.lock().clear();
     }
 
-    fn at(&self, index: u64) -> Option<Digest> {
+    fn get(&self, index: u64) -> Option<Digest> {
         let recorded = self.lock();
-        let at = recorded.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-        recorded.get(at).map(|(_, digest)| *digest)
+        let position = recorded.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+        recorded.get(position).map(|(_, digest)| *digest)
     }
 
-    fn newest(&self) -> u64 {
+    fn newest_index(&self) -> u64 {
         self.lock().back().map_or(0, |(index, _)| *index)
     }
 }
 
 /// A node's answer to a request for its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DigestProbe {
+pub(crate) struct DigestAnswer {
     /// The last log index that the node has applied.
-    applied: u64,
+    applied_index: u64,
     /// The newest index for which the node has recorded a digest.
-    recorded: u64,
+    newest_recorded_index: u64,
     /// The digest at the requested index, if the node has it.
     digest: Option<Digest>,
 }
 
-/// Answers a request for the digest at `index`. An `index` of 0 asks for no digest, only for the applied and recorded indexes.
-pub(crate) fn probe(store: &StateStore, index: u64) -> DigestProbe {
-    let (applied, current) = {
+/// Answers a request for the digest at `index`. An `index` of 0 asks for no digest, only for the two indexes in the answer.
+pub(crate) fn answer_digest_request(store: &StateStore, index: u64) -> DigestAnswer {
+    let (applied_index, current_digest) = {
+        // The *image* is the state in memory. It stays locked here, so that the index and the digest belong together.
         let image = store.image();
         (crate::state::store::applied_index_of(&image), image.state.digest())
     };
-    let digest = if index == applied { Some(current) } else { store.digests().at(index) };
-    DigestProbe { applied, recorded: store.digests().newest(), digest: digest.filter(|_| index > 0) }
+    let digest = if index == applied_index { Some(current_digest) } else { store.digests().get(index) };
+    DigestAnswer {
+        applied_index,
+        newest_recorded_index: store.digests().newest_index(),
+        digest: digest.filter(|_| index > 0),
+    }
 }
 
-impl DigestProbe {
+impl DigestAnswer {
     pub(crate) fn to_pb(self) -> pb::DigestResponse {
         pb::DigestResponse {
-            applied: self.applied,
-            recorded: self.recorded,
+            applied: self.applied_index,
+            recorded: self.newest_recorded_index,
             digest: self.digest.map(|digest| Bytes::copy_from_slice(&digest)),
         }
     }
 
     fn from_pb(response: &pb::DigestResponse) -> Self {
         let digest = response.digest.as_ref().and_then(|digest| Digest::try_from(digest.as_ref()).ok());
-        Self { applied: response.applied, recorded: response.recorded, digest }
+        Self { applied_index: response.applied, newest_recorded_index: response.recorded, digest }
     }
 }
 
 /// The result of comparing the nodes' digests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestReport {
-    /// The log index at which the states were compared; 0 if the nodes have none in common yet.
+    /// The log index at which the states were compared; 0 if the nodes have no index in common yet.
     pub index: u64,
-    /// The digest of a majority of voters; none when no majority agrees.
+    /// The digest that a majority of the voters has, or `None` if there is no such digest.
     pub majority: Option<[u8; 32]>,
     /// Nodes with the majority's digest.
     pub agree: BTreeSet<NodeId>,
@@ -118,36 +125,37 @@ pub struct DigestReport {
     pub differ: BTreeSet<NodeId>,
     /// Nodes that did not answer, or have no digest for that index.
     pub without_digest: BTreeSet<NodeId>,
-    /// Whether digests differ although no majority agrees. This only raises an alarm.
+    /// Whether the digests differ and none of them has a majority. In that case an alarm is raised, but no node is quarantined.
     pub disputed: bool,
 }
 
-/// Evaluates the answers at one index: only voters make a majority, but any node can differ from it.
+/// Evaluates the nodes' digests at `index`. Only voters count toward the majority, but learners are also compared with its
+/// digest.
 fn evaluate(
     index: u64,
     voters: &BTreeSet<NodeId>,
-    answers: &BTreeMap<NodeId, Option<Digest>>,
+    digests: &BTreeMap<NodeId, Option<Digest>>,
 ) -> DigestReport {
     let mut counts: BTreeMap<Digest, usize> = BTreeMap::new();
-    let answered = || answers.iter().filter_map(|(node, digest)| Some((*node, (*digest)?)));
-    for (_, digest) in answered().filter(|(node, _)| voters.contains(node)) {
+    let known_digests = || digests.iter().filter_map(|(node, digest)| Some((*node, (*digest)?)));
+    for (_, digest) in known_digests().filter(|(node, _)| voters.contains(node)) {
         *counts.entry(digest).or_default() += 1;
     }
     let majority = counts.iter().find(|(_, count)| **count > voters.len() / 2).map(|(digest, _)| *digest);
-    // The nodes whose digest equals the majority's if `same`, or else differs from it. There are none without a majority.
-    let nodes_matching = |same: bool| {
-        let wanted = majority;
-        answered()
-            .filter(move |(_, digest)| wanted.is_some_and(|wanted| (wanted == *digest) == same))
+    // Selects the nodes that agree with the majority if `agrees` is true, and those that differ from it otherwise. Without a
+    // majority, no node is selected.
+    let select_nodes = |agrees: bool| {
+        known_digests()
+            .filter(move |(_, digest)| majority.is_some_and(|majority| (majority == *digest) == agrees))
             .map(|(node, _)| node)
     };
-    let distinct: BTreeSet<Digest> = answered().map(|(_, digest)| digest).collect();
+    let distinct: BTreeSet<Digest> = known_digests().map(|(_, digest)| digest).collect();
     DigestReport {
         index,
         majority,
-        agree: nodes_matching(true).collect(),
-        differ: nodes_matching(false).collect(),
-        without_digest: answers
+        agree: select_nodes(true).collect(),
+        differ: select_nodes(false).collect(),
+        without_digest: digests
             .iter()
             .filter(|(_, digest)| digest.is_none())
             .map(|(node, _)| *node)
@@ -156,24 +164,24 @@ fn evaluate(
     }
 }
 
-/// Chooses the index to compare at: the applied index if it is the same on all nodes, otherwise the newest recorded index that a majority
-/// of the members has reached.
-fn common_index(probes: &BTreeMap<NodeId, DigestProbe>, members: usize) -> u64 {
-    let mut applied = probes.values().map(|probe| probe.applied);
+/// Chooses the log index at which to compare. This is the applied index if it is the same on all nodes. Otherwise it is the
+/// newest index at which a majority of the members has recorded a digest.
+fn common_index(answers: &BTreeMap<NodeId, DigestAnswer>, member_count: usize) -> u64 {
+    let mut applied = answers.values().map(|answer| answer.applied_index);
     let first = applied.next().unwrap_or(0);
     if applied.all(|other| other == first) {
         return first;
     }
-    let mut recorded: Vec<u64> = probes.values().map(|probe| probe.recorded).collect();
+    let mut recorded: Vec<u64> = answers.values().map(|answer| answer.newest_recorded_index).collect();
     recorded.sort_unstable_by(|a, b| b.cmp(a));
-    recorded.get(members / 2).copied().unwrap_or(0)
+    recorded.get(member_count / 2).copied().unwrap_or(0)
 }
 
 impl Handle {
-    /// The digest of this node's state at `index`, if that is the current or a recorded position.
+    /// The digest of this node's state at `index`, if that is the last applied index or one with a recorded digest.
     #[must_use]
     pub fn digest_at(&self, index: u64) -> Option<[u8; 32]> {
-        probe(&self.shared.state, index).digest
+        answer_digest_request(&self.shared.state, index).digest
     }
 
     /// Compares this node's state with those of its peers. Any node may call this. If the node finds itself in `differ`, it must
@@ -184,26 +192,27 @@ impl Handle {
         let voters: BTreeSet<NodeId> = membership.voters().collect();
         let peers: Vec<NodeId> =
             membership.members.iter().map(|member| member.node).filter(|node| *node != me).collect();
-        // The first round, with index 0, asks how far each node is. The second asks for the digests at a common index.
-        let mut probes: BTreeMap<NodeId, DigestProbe> = self.ask_digests(&peers, 0).await;
-        probes.insert(me, probe(&self.shared.state, 0));
-        let index = common_index(&probes, membership.members.len());
-        let mut answers: BTreeMap<NodeId, Option<Digest>> = peers.iter().map(|peer| (*peer, None)).collect();
+        // The first request, with index 0, asks which index each node has reached. The second asks for the digests at a common
+        // index.
+        let mut progress: BTreeMap<NodeId, DigestAnswer> = self.request_digests(&peers, 0).await;
+        progress.insert(me, answer_digest_request(&self.shared.state, 0));
+        let index = common_index(&progress, membership.members.len());
+        let mut digests: BTreeMap<NodeId, Option<Digest>> = peers.iter().map(|peer| (*peer, None)).collect();
         if index > 0 {
-            let found = self.ask_digests(&peers, index).await;
-            answers.extend(found.into_iter().map(|(node, probe)| (node, probe.digest)));
-            answers.insert(me, self.digest_at(index));
+            let answers = self.request_digests(&peers, index).await;
+            digests.extend(answers.into_iter().map(|(node, answer)| (node, answer.digest)));
+            digests.insert(me, self.digest_at(index));
         }
-        evaluate(index, &voters, &answers)
+        evaluate(index, &voters, &digests)
     }
 
-    async fn ask_digests(&self, peers: &[NodeId], index: u64) -> BTreeMap<NodeId, DigestProbe> {
+    async fn request_digests(&self, peers: &[NodeId], index: u64) -> BTreeMap<NodeId, DigestAnswer> {
         let ask = |peer: NodeId| async move {
             let member = self.member(peer)?;
             let mut client = self.shared.forwarder.network().client(peer.0, &member.raft_address);
             let call = client.digest(pb::DigestRequest { index });
             let answer = tokio::time::timeout(REQUEST_TIMEOUT, call).await.ok()?.ok()?;
-            Some((peer, DigestProbe::from_pb(answer.get_ref())))
+            Some((peer, DigestAnswer::from_pb(answer.get_ref())))
         };
         join_all(peers.iter().copied().map(ask)).await.into_iter().flatten().collect()
     }
@@ -230,24 +239,29 @@ mod tests {
         assert_eq!((report.agree, report.differ), (nodes(&[1, 3]), nodes(&[2, 4])));
         assert!(!report.disputed);
 
-        // Learners do not count toward a majority, and a voter that does not answer still counts toward the total.
+        // Learners do not count toward a majority, and a voter that does not answer still counts in the number of voters.
         let report = evaluate(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, Some(8)), (4, Some(7))]));
         assert_eq!(report.majority, None);
         assert!(report.disputed && report.differ.is_empty());
         assert_eq!(report.without_digest, nodes(&[2]));
 
         let report = evaluate(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, None)]));
-        assert!(!report.disputed, "one answer is no dispute");
+        assert!(!report.disputed, "a single digest cannot be disputed");
     }
 
     #[test]
     fn a_node_that_is_far_behind_does_not_hold_up_the_others() {
-        let at = |applied, recorded| DigestProbe { applied, recorded, digest: None };
-        let probes =
-            |all: &[DigestProbe]| all.iter().enumerate().map(|(n, l)| (NodeId(n as u64), *l)).collect();
-        assert_eq!(common_index(&probes(&[at(70, 64), at(70, 64), at(70, 64)]), 3), 70);
-        assert_eq!(common_index(&probes(&[at(70, 64), at(71, 64), at(9, 0)]), 3), 64);
-        assert_eq!(common_index(&probes(&[at(70, 64), at(90, 80), at(85, 80)]), 3), 80);
+        let answer = |applied_index, newest_recorded_index| DigestAnswer {
+            applied_index,
+            newest_recorded_index,
+            digest: None,
+        };
+        let by_node = |all: &[DigestAnswer]| {
+            all.iter().enumerate().map(|(node, answer)| (NodeId(node as u64), *answer)).collect()
+        };
+        assert_eq!(common_index(&by_node(&[answer(70, 64), answer(70, 64), answer(70, 64)]), 3), 70);
+        assert_eq!(common_index(&by_node(&[answer(70, 64), answer(71, 64), answer(9, 0)]), 3), 64);
+        assert_eq!(common_index(&by_node(&[answer(70, 64), answer(90, 80), answer(85, 80)]), 3), 80);
     }
 
     #[test]
@@ -257,8 +271,8 @@ mod tests {
             digests.record(vec![(n * RECORD_EVERY, [n.to_le_bytes()[0]; 32])]);
         }
         assert_eq!(digests.lock().len(), RECORDED_MAX);
-        assert_eq!(digests.newest(), 48_000);
-        assert_eq!(digests.at(48_000), Some([3000_u64.to_le_bytes()[0]; 32]));
-        assert_eq!((digests.at(16), digests.at(47_999)), (None, None));
+        assert_eq!(digests.newest_index(), 48_000);
+        assert_eq!(digests.get(48_000), Some([3000_u64.to_le_bytes()[0]; 32]));
+        assert_eq!((digests.get(16), digests.get(47_999)), (None, None));
     }
 }

@@ -1,6 +1,9 @@
-//! Stores and reads the event log, which is part of the state database. Events are written in the same batch as the change that caused
-//! them. Old events are deleted (trimmed) when an applied entry says so. The RocksDB column family `EVENTS` holds the events, and
-//! `RUNNER_EVENTS` indexes them by runner.
+//! Stores and reads the event log, the cluster's history of changes. The log is part of the database that holds the replicated
+//! state, and an event is written in the same batch as the change that caused it. Old events are deleted (*trimmed*) when a Raft
+//! entry orders it.
+//!
+//! The RocksDB column family `EVENTS` holds the events. `RUNNER_EVENTS` indexes them by the runner (a command that the cluster
+//! runs) that they concern.
 
 use std::io;
 
@@ -8,15 +11,17 @@ use model::{Changes, EventId, RecordedEvent, RunnerId};
 use rocksdb::{DB, Direction, IteratorMode, WriteBatch};
 use stratavore_model as model;
 
-use crate::db::{EVENTS, RUNNER_EVENTS, family, to_io};
+use crate::db::{EVENTS, RUNNER_EVENTS, column_family, to_io_error};
 use crate::error::EventError;
 use crate::record::{decode_event, encode_event};
-use crate::state::db::{StateDb, put_trimmed};
+use crate::state::db::{StateDb, put_trimmed_upto};
 
-/// Maximum events that one read returns. That many take less than a megabyte.
+/// The maximum number of events that one read returns. It keeps the result below a megabyte.
 pub const EVENTS_READ_MAX: usize = 1024;
 
-/// The length of an event's key. The key holds the three numbers of the id in big-endian order, so that keys sort like ids.
+/// The length of an event's key. The key holds the three numbers of the event's id in big-endian order, so that keys sort like
+/// ids. The numbers are the incarnation (raised by each restore or forced recovery of the cluster), the index of the Raft entry
+/// that caused the event, and the event's ordinal within that entry.
 const KEY_BYTES: usize = 20;
 
 pub(crate) fn event_key(id: EventId) -> [u8; KEY_BYTES] {
@@ -27,7 +32,7 @@ pub(crate) fn event_key(id: EventId) -> [u8; KEY_BYTES] {
     key
 }
 
-fn event_id(key: &[u8]) -> io::Result<EventId> {
+fn parse_event_key(key: &[u8]) -> io::Result<EventId> {
     let wrong_length = || io::Error::new(io::ErrorKind::InvalidData, "an event key has the wrong length");
     let key: &[u8; KEY_BYTES] = key.try_into().map_err(|_| wrong_length())?;
     let (incarnation, rest) = key.split_first_chunk().ok_or_else(wrong_length)?;
@@ -40,61 +45,62 @@ fn event_id(key: &[u8]) -> io::Result<EventId> {
     })
 }
 
-/// A key of the index by runner: the runner's id, followed by the key of the event.
-fn runner_key(runner: RunnerId, event: &[u8]) -> Vec<u8> {
-    [runner.as_str().as_bytes(), event].concat()
+/// A key in `RUNNER_EVENTS`: the runner's id, followed by the key of the event.
+fn runner_index_key(runner: RunnerId, key_of_event: &[u8]) -> Vec<u8> {
+    [runner.as_str().as_bytes(), key_of_event].concat()
 }
 
-/// Adds an event to the batch, and to the index by runner if it concerns a runner.
+/// Adds an event to the batch, together with its `RUNNER_EVENTS` entry if the event concerns a runner.
 pub(crate) fn put_event(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) -> io::Result<()> {
     let key = event_key(event.id);
-    batch.put_cf(family(db, EVENTS)?, key, encode_event(event));
+    batch.put_cf(column_family(db, EVENTS)?, key, encode_event(event));
     if let Some(runner) = event.runner {
-        batch.put_cf(family(db, RUNNER_EVENTS)?, runner_key(runner, &key), []);
+        batch.put_cf(column_family(db, RUNNER_EVENTS)?, runner_index_key(runner, &key), []);
     }
     Ok(())
 }
 
-/// Adds the new events of `changes` to the batch, and deletes the events that `changes` trims, which may include new ones.
-pub(crate) fn write(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::Result<()> {
+/// Adds the new events in `changes` to the batch. If `changes` orders a trim, also deletes all events before
+/// [`Changes::first_kept_event`], even new ones.
+pub(crate) fn write_changes(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::Result<()> {
     for event in changes.events() {
         put_event(db, batch, event)?;
     }
-    let Some(before) = changes.trim_events_before() else {
+    let Some(trim_before) = changes.first_kept_event() else {
         return Ok(());
     };
     let mut newest_trimmed = None;
-    for item in db.iterator_cf(family(db, EVENTS)?, IteratorMode::Start) {
-        let (key, value) = item.map_err(to_io)?;
-        let id = event_id(&key)?;
-        if id >= before {
+    for item in db.iterator_cf(column_family(db, EVENTS)?, IteratorMode::Start) {
+        let (key, value) = item.map_err(to_io_error)?;
+        let id = parse_event_key(&key)?;
+        if id >= trim_before {
             break;
         }
         remove_from_runner_index(db, batch, &decode_event(&value)?)?;
         newest_trimmed = Some(id);
     }
-    for event in changes.events().iter().filter(|event| event.id < before) {
+    for event in changes.events().iter().filter(|event| event.id < trim_before) {
         remove_from_runner_index(db, batch, event)?;
         newest_trimmed = newest_trimmed.max(Some(event.id));
     }
     // This deletion comes after the puts in the same batch, so it also removes new events.
-    batch.delete_range_cf(family(db, EVENTS)?, [0; KEY_BYTES], event_key(before));
+    batch.delete_range_cf(column_family(db, EVENTS)?, [0; KEY_BYTES], event_key(trim_before));
     // Record how far the log is trimmed, so that a reader can tell that it has missed events.
     match newest_trimmed {
-        Some(newest) => put_trimmed(db, batch, &newest),
+        Some(newest) => put_trimmed_upto(db, batch, &newest),
         None => Ok(()),
     }
 }
 
 fn remove_from_runner_index(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) -> io::Result<()> {
     if let Some(runner) = event.runner {
-        batch.delete_cf(family(db, RUNNER_EVENTS)?, runner_key(runner, &event_key(event.id)));
+        batch.delete_cf(column_family(db, RUNNER_EVENTS)?, runner_index_key(runner, &event_key(event.id)));
     }
     Ok(())
 }
 
-/// Returns the events after `after`, or from the oldest stored event, oldest first: at most `limit`, and never more than
-/// [`EVENTS_READ_MAX`]. Fails with `Trimmed` if an event after `after` has already been deleted.
+/// Returns the events after `after`, oldest first: at most `limit`, and never more than [`EVENTS_READ_MAX`]. If `after` is
+/// `None`, starts at the oldest stored event. Fails with `Trimmed` if an event after `after` has already been deleted.
 pub(crate) fn read_after(
     store: &StateDb,
     after: Option<EventId>,
@@ -104,14 +110,14 @@ pub(crate) fn read_after(
     if let (Some(after), Some(trimmed)) = (after, store.trimmed_upto()?)
         && after < trimmed
     {
-        return Err(EventError::Trimmed { oldest: oldest(store)?.unwrap_or(trimmed) });
+        return Err(EventError::Trimmed { oldest: oldest_id(store)?.unwrap_or(trimmed) });
     }
-    // The successor of a key is the key with a zero byte appended.
+    // Appending a zero byte gives the smallest key that sorts after the key of `after`.
     let start = after.map(|after| [event_key(after).as_slice(), &[0]].concat()).unwrap_or_default();
-    let items = db.iterator_cf(family(db, EVENTS)?, IteratorMode::From(&start, Direction::Forward));
+    let items = db.iterator_cf(column_family(db, EVENTS)?, IteratorMode::From(&start, Direction::Forward));
     let mut events = Vec::new();
     for item in items.take(limit.min(EVENTS_READ_MAX)) {
-        let (_, value) = item.map_err(to_io)?;
+        let (_, value) = item.map_err(to_io_error)?;
         events.push(decode_event(&value).map_err(io::Error::from)?);
     }
     Ok(events)
@@ -124,53 +130,56 @@ pub(crate) fn read_upto(
     limit: usize,
 ) -> Result<Vec<RecordedEvent>, EventError> {
     let db = store.db()?;
-    let items = db.iterator_cf(family(db, EVENTS)?, IteratorMode::From(&event_key(upto), Direction::Reverse));
+    let items =
+        db.iterator_cf(column_family(db, EVENTS)?, IteratorMode::From(&event_key(upto), Direction::Reverse));
     items
         .take(limit.min(EVENTS_READ_MAX))
-        .map(|item| Ok(decode_event(&item.map_err(to_io)?.1).map_err(io::Error::from)?))
+        .map(|item| Ok(decode_event(&item.map_err(to_io_error)?.1).map_err(io::Error::from)?))
         .collect()
 }
 
 /// The id of the oldest stored event.
-pub(crate) fn oldest(store: &StateDb) -> io::Result<Option<EventId>> {
+pub(crate) fn oldest_id(store: &StateDb) -> io::Result<Option<EventId>> {
     first_id(store, IteratorMode::Start)
 }
 
 /// The id of the newest event.
-pub(crate) fn newest(store: &StateDb) -> io::Result<Option<EventId>> {
+pub(crate) fn newest_id(store: &StateDb) -> io::Result<Option<EventId>> {
     first_id(store, IteratorMode::End)
 }
 
-/// The id of the newest event at or before `id`. If no stored event qualifies, this is the id of the newest trimmed event, or `None`
-/// if `id` lies before that event too.
-pub(crate) fn newest_upto(store: &StateDb, id: EventId) -> io::Result<Option<EventId>> {
+/// Returns the id of the newest stored event at or before `id`. If there is none, returns the id of the newest trimmed event,
+/// provided that it is at or before `id`. Otherwise returns `None`.
+pub(crate) fn newest_id_upto(store: &StateDb, id: EventId) -> io::Result<Option<EventId>> {
     match first_id(store, IteratorMode::From(&event_key(id), Direction::Reverse))? {
         None => Ok(store.trimmed_upto()?.filter(|trimmed| *trimmed <= id)),
-        kept => Ok(kept),
+        stored => Ok(stored),
     }
 }
 
+/// The id of the first event that an iteration in `mode` yields.
 fn first_id(store: &StateDb, mode: IteratorMode<'_>) -> io::Result<Option<EventId>> {
     let db = store.db()?;
-    let first = db.iterator_cf(family(db, EVENTS)?, mode).next().transpose().map_err(to_io)?;
-    first.map(|(key, _)| event_id(&key)).transpose()
+    let first = db.iterator_cf(column_family(db, EVENTS)?, mode).next().transpose().map_err(to_io_error)?;
+    first.map(|(key, _)| parse_event_key(&key)).transpose()
 }
 
 /// Returns a runner's newest events, newest first: at most `limit`, and never more than [`EVENTS_READ_MAX`].
-pub(crate) fn of_runner(
+pub(crate) fn read_for_runner(
     store: &StateDb,
     runner: RunnerId,
     limit: usize,
 ) -> Result<Vec<RecordedEvent>, EventError> {
     let db = store.db()?;
     let prefix = runner.as_str().as_bytes();
-    let end = runner_key(runner, &[0xff; KEY_BYTES]);
-    let items = db.iterator_cf(family(db, RUNNER_EVENTS)?, IteratorMode::From(&end, Direction::Reverse));
+    let end = runner_index_key(runner, &[0xff; KEY_BYTES]);
+    let items =
+        db.iterator_cf(column_family(db, RUNNER_EVENTS)?, IteratorMode::From(&end, Direction::Reverse));
     let mut events = Vec::new();
     for item in items.take(limit.min(EVENTS_READ_MAX)) {
-        let (key, _) = item.map_err(to_io)?;
-        let Some(event) = key.strip_prefix(prefix) else { break };
-        if let Some(value) = db.get_cf(family(db, EVENTS)?, event).map_err(to_io)? {
+        let (key, _) = item.map_err(to_io_error)?;
+        let Some(key_of_event) = key.strip_prefix(prefix) else { break };
+        if let Some(value) = db.get_cf(column_family(db, EVENTS)?, key_of_event).map_err(to_io_error)? {
             events.push(decode_event(&value).map_err(io::Error::from)?);
         }
     }

@@ -28,22 +28,23 @@ impl StateMachine {
     }
 }
 
-/// Runs slow disk work on a blocking thread. A failure stops the node; `doing` describes the work in that error.
-async fn blocking<T: Send + 'static>(
+/// Runs slow disk work on a blocking thread. If the work fails, the failure is reported as fatal, which stops the node.
+/// `description` names the work in that report.
+async fn run_blocking<T: Send + 'static>(
     store: &StateStore,
-    doing: &'static str,
+    description: &'static str,
     work: impl FnOnce(&StateStore) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let store_clone = store.clone();
     let result = tokio::task::spawn_blocking(move || work(&store_clone)).await.map_err(io::Error::other)?;
-    result.inspect_err(|error| store.fatal().storage(doing, error))
+    result.inspect_err(|error| store.fatal().report_storage_failure(description, error))
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, SnapshotData>, io::Error> {
-        let (meta, snapshot) = blocking(&self.store, "building a snapshot", snapshot::build).await?;
+        let (meta, snapshot) = run_blocking(&self.store, "building a snapshot", snapshot::build).await?;
         Ok(SnapshotOf::<TypeConfig, SnapshotData> { meta, snapshot })
     }
 }
@@ -53,7 +54,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        // The image is the state in memory, with its log position.
+        // The image is the in-memory copy of the replicated state. Its field `applied` is the id of the last applied log entry.
         let image = self.store.image();
         Ok((image.applied, image.membership.clone()))
     }
@@ -62,7 +63,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        // openraft passes at most one range of committed entries per call. They all go into one write batch.
+        // The stream is finite: it holds the committed entries of one index range. Collect them, so that they are stored in one
+        // database write.
         let batch: Vec<EntryResponder<TypeConfig>> = entries.try_collect().await?;
         let (entries, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let send_responses = |responses: Vec<Response>| {
@@ -85,7 +87,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
         let meta = meta.clone();
-        blocking(&self.store, "installing a snapshot", move |store| {
+        run_blocking(&self.store, "installing a snapshot", move |store| {
             snapshot::install(store, &meta, &snapshot)?;
             Counters::add(&store.counters().snapshots_installed, 1);
             tracing::info!(
@@ -100,10 +102,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotData>>, io::Error> {
-        Ok(self
-            .store
-            .snapshot()
-            .clone()
-            .map(|(meta, snapshot)| SnapshotOf::<TypeConfig, SnapshotData> { meta, snapshot }))
+        Ok(self.store.lock_newest_snapshot().clone().map(|(meta, snapshot)| SnapshotOf::<
+            TypeConfig,
+            SnapshotData,
+        > {
+            meta,
+            snapshot,
+        }))
     }
 }

@@ -1,4 +1,5 @@
-//! The replicated state in memory and on disk: applying entries, storing the result, snapshots, and comparing states between nodes.
+//! The replicated state in memory and on disk. These modules apply Raft log entries, store the result, take and install
+//! snapshots, and compare the state between nodes.
 
 pub(crate) mod db;
 pub(crate) mod digests;

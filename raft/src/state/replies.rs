@@ -1,5 +1,6 @@
-//! Keeps the replies of applied entries for callers on this node that forwarded a proposal to the leader. The leader answers only with
-//! the entry's index. Applying is deterministic, so the reply that this node computes equals the leader's.
+//! Keeps the replies that result from applying Raft log entries. They are for callers on this node that forwarded a proposal to
+//! the leader, because the leader returns only the entry's index and not its reply. Applying is deterministic, so the reply that
+//! this node computes equals the leader's.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,8 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stratavore_model::Reply;
 use tokio::sync::oneshot;
 
-/// Maximum replies kept, counting each part of a batch. This covers a second at full speed, and the leader's answer normally arrives
-/// within milliseconds. A caller whose reply was already evicted is told that the outcome is unknown.
+/// The most replies that are kept. A reply to a batch of commands counts once, plus once for each command. At the cluster's
+/// highest throughput, this many replies last about a second, while a caller normally learns its entry's index within
+/// milliseconds. A caller whose reply was already evicted is told that the outcome is unknown.
 const KEPT_MAX: usize = 65_536;
 
 /// Shared between the code that applies entries and the callers that wait for replies.
@@ -20,7 +22,7 @@ pub(crate) struct Replies {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// How many [`Watch`] values exist.
+    /// How many [`ReplyWatcher`] values exist. A caller holds one for as long as it needs a reply.
     watchers: AtomicUsize,
     kept: Mutex<KeptReplies>,
 }
@@ -28,12 +30,12 @@ struct Inner {
 #[derive(Debug, Default)]
 struct KeptReplies {
     /// The index of the last applied entry.
-    applied: u64,
+    last_applied: u64,
     /// The replies with their entries' indexes, oldest first.
-    answers: VecDeque<(u64, Reply)>,
-    /// The sum of [`weight`] over `answers`.
-    weight: usize,
-    /// The callers that wait for an entry to be applied, by its index.
+    replies: VecDeque<(u64, Reply)>,
+    /// The sum of [`weight`] over `replies`.
+    total_weight: usize,
+    /// The callers that wait for an entry to be applied, keyed by the entry's index.
     waiting: BTreeMap<u64, oneshot::Sender<Option<Reply>>>,
 }
 
@@ -50,82 +52,87 @@ impl Replies {
         self.inner.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps replies until the returned value is dropped. Call this before forwarding the proposal.
-    pub(crate) fn watch(&self) -> Watch {
-        // Take the lock, because the last `Watch` clears the replies when it is dropped, and this must not race with that.
+    /// Starts keeping replies, until the returned value is dropped. Call this before forwarding the proposal.
+    pub(crate) fn watch(&self) -> ReplyWatcher {
+        // Dropping the last `ReplyWatcher` clears the replies. Take the lock so that adding a watcher cannot race with that.
         let kept = self.lock();
         self.inner.watchers.fetch_add(1, Ordering::SeqCst);
         drop(kept);
-        Watch { replies: self.clone() }
+        ReplyWatcher { replies: self.clone() }
     }
 
     /// Whether any caller is watching, so that replies must be kept.
-    pub(crate) fn wanted(&self) -> bool {
+    pub(crate) fn has_watchers(&self) -> bool {
         self.inner.watchers.load(Ordering::SeqCst) > 0
     }
 
-    /// Records that the entries up to `applied` are applied, and wakes the callers that wait for them. An index has no reply if it was a
-    /// blank or membership entry, or was skipped by a snapshot.
-    pub(crate) fn applied(&self, applied: u64, answers: impl IntoIterator<Item = (u64, Reply)>) {
+    /// Records that the entries up to `last_applied` are applied, and wakes the callers that wait for them. An entry has no reply
+    /// if it is one of Raft's own blank or membership entries, or if this node installed a snapshot instead of applying the
+    /// entry.
+    pub(crate) fn record_applied(
+        &self,
+        last_applied: u64,
+        new_replies: impl IntoIterator<Item = (u64, Reply)>,
+    ) {
         let mut kept = self.lock();
-        kept.applied = applied;
-        if !self.wanted() {
+        kept.last_applied = last_applied;
+        if !self.has_watchers() {
             return;
         }
-        for (index, reply) in answers {
-            kept.weight += weight(&reply);
-            kept.answers.push_back((index, reply));
+        for (index, reply) in new_replies {
+            kept.total_weight += weight(&reply);
+            kept.replies.push_back((index, reply));
         }
-        let not_due = kept.waiting.split_off(&(applied + 1));
+        let not_due = kept.waiting.split_off(&(last_applied + 1));
         let due = std::mem::replace(&mut kept.waiting, not_due);
         for (index, waiter) in due {
-            // A caller that gave up waiting does not need it.
+            // Sending fails only if the caller has stopped waiting.
             drop(waiter.send(kept.find(index)));
         }
-        while kept.weight > KEPT_MAX
-            && let Some((_, oldest)) = kept.answers.pop_front()
+        while kept.total_weight > KEPT_MAX
+            && let Some((_, oldest)) = kept.replies.pop_front()
         {
-            kept.weight -= weight(&oldest);
+            kept.total_weight -= weight(&oldest);
         }
     }
 }
 
 impl KeptReplies {
     fn find(&self, index: u64) -> Option<Reply> {
-        let at = self.answers.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-        self.answers.get(at).map(|(_, reply)| reply.clone())
+        let position = self.replies.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+        self.replies.get(position).map(|(_, reply)| reply.clone())
     }
 }
 
 /// Replies are kept while this exists.
-pub(crate) struct Watch {
+pub(crate) struct ReplyWatcher {
     replies: Replies,
 }
 
-impl Watch {
+impl ReplyWatcher {
     /// Waits until this node has applied `index`, and returns that entry's reply. Returns `None` if the reply is not known.
     pub(crate) async fn reply_at(&self, index: u64) -> Option<Reply> {
-        let waiter = {
+        let receiver = {
             let mut kept = self.replies.lock();
-            if kept.applied >= index {
+            if kept.last_applied >= index {
                 return kept.find(index);
             }
-            let (sender, waiter) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel();
             kept.waiting.insert(index, sender);
-            waiter
+            receiver
         };
-        // The sender is only dropped unused when the state store itself is dropped.
-        waiter.await.ok().flatten()
+        // The sender is dropped without sending only when this node's state machine is dropped.
+        receiver.await.ok().flatten()
     }
 }
 
-impl Drop for Watch {
+impl Drop for ReplyWatcher {
     fn drop(&mut self) {
         let mut kept = self.replies.lock();
         if self.replies.inner.watchers.fetch_sub(1, Ordering::SeqCst) == 1 {
-            kept.answers.clear();
+            kept.replies.clear();
             kept.waiting.clear();
-            kept.weight = 0;
+            kept.total_weight = 0;
         }
     }
 }
@@ -134,25 +141,25 @@ impl Drop for Watch {
 mod tests {
     use super::*;
 
-    fn answer(index: u64) -> (u64, Reply) {
+    fn indexed_reply(index: u64) -> (u64, Reply) {
         (index, Reply::Node(stratavore_model::NodeId(index)))
     }
 
     #[tokio::test]
-    async fn an_answer_is_found_before_and_after_it_is_applied() {
+    async fn a_reply_is_returned_whether_it_is_requested_before_or_after_its_entry_is_applied() {
         let replies = Replies::default();
-        replies.applied(4, [answer(4)]);
+        replies.record_applied(4, [indexed_reply(4)]);
         let watch = replies.watch();
-        replies.applied(6, [answer(5), answer(6)]);
-        assert_eq!(watch.reply_at(5).await, Some(answer(5).1));
+        replies.record_applied(6, [indexed_reply(5), indexed_reply(6)]);
+        assert_eq!(watch.reply_at(5).await, Some(indexed_reply(5).1));
         assert_eq!(watch.reply_at(4).await, None, "applied before anybody watched");
         let waiting = tokio::spawn(async move { (watch.reply_at(9).await, watch.reply_at(8).await) });
         tokio::task::yield_now().await;
-        replies.applied(8, [answer(8)]);
-        replies.applied(9, [answer(9)]);
-        assert_eq!(waiting.await.unwrap(), (Some(answer(9).1), Some(answer(8).1)));
-        assert!(!replies.wanted());
-        assert!(replies.lock().answers.is_empty());
+        replies.record_applied(8, [indexed_reply(8)]);
+        replies.record_applied(9, [indexed_reply(9)]);
+        assert_eq!(waiting.await.unwrap(), (Some(indexed_reply(9).1), Some(indexed_reply(8).1)));
+        assert!(!replies.has_watchers());
+        assert!(replies.lock().replies.is_empty());
     }
 
     #[tokio::test]
@@ -161,7 +168,7 @@ mod tests {
         let watch = replies.watch();
         let waiting = tokio::spawn(async move { watch.reply_at(7).await });
         tokio::task::yield_now().await;
-        replies.applied(20, []);
+        replies.record_applied(20, []);
         assert_eq!(waiting.await.unwrap(), None);
     }
 
@@ -170,8 +177,8 @@ mod tests {
         let replies = Replies::default();
         let _watch = replies.watch();
         for index in 0..(KEPT_MAX as u64 + 100) {
-            replies.applied(index, [answer(index)]);
+            replies.record_applied(index, [indexed_reply(index)]);
         }
-        assert_eq!(replies.lock().answers.len(), KEPT_MAX);
+        assert_eq!(replies.lock().replies.len(), KEPT_MAX);
     }
 }

@@ -1,4 +1,4 @@
-//! Holds the replicated state twice: in memory for reads (the [`Image`]), and in a RocksDB database for restarts.
+//! Holds two copies of the replicated state: one in memory for reads (the [`Image`]), and one in a RocksDB database for restarts.
 //!
 //! Installing a snapshot creates a new database in a directory `db-N`. The pointer file `ACTIVE` names the database in use.
 
@@ -15,32 +15,34 @@ use rocksdb::WriteBatch;
 use stratavore_model as model;
 use tokio::sync::{broadcast, watch};
 
-use crate::db::to_io;
+use crate::db::to_io_error;
 use crate::error::OpenError;
-use crate::fatal::Fatal;
+use crate::fatal::FatalFailures;
 use crate::layout::{Layout, replace_file, sync_dir};
 use crate::metrics::Counters;
 use crate::state::db::{Identity, StateDb, applied_index, put_identity};
 use crate::state::digests::Digests;
 use crate::state::replies::Replies;
-use crate::state::snapshot::{SnapshotDir, newest_snapshot};
+use crate::state::snapshot::{SnapshotDir, prune_and_find_newest_snapshot};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
-/// How many applied batches a subscriber may lag before it has to read the whole state again. A batch is usually one proposal, so this is
-/// about a second in a busy cluster.
-const CHANGES_MAX: usize = 4096;
+/// The capacity of the broadcast channel for [`AppliedBatch`]es. A subscriber that falls further behind has to read the whole
+/// state again. A batch usually holds one proposal, so a busy cluster fills the channel in about a second.
+const BATCH_CHANNEL_CAPACITY: usize = 4096;
 
-/// The runners, hosts and sessions that one batch of applied entries changed, and its events.
+/// What one batch of applied log entries did: the ids of the records that it changed, and the events that it emitted.
 #[derive(Debug, Clone, Default)]
 pub struct AppliedBatch {
     /// The index of the batch's last entry. The state has reached at least this index when a subscriber gets the batch.
     pub index: u64,
+    /// A runner is a command that the cluster runs on a host.
     pub runners: Vec<RunnerId>,
     pub hosts: Vec<HostId>,
+    /// A session is one conversation of a coding agent, such as Claude Code.
     pub sessions: Vec<uuid::Uuid>,
     pub events: Vec<Arc<RecordedEvent>>,
-    /// Whether a snapshot replaced the whole state. The lists are then empty, and the subscriber must read the state again (rule P16 in
-    /// docs/protocol.md).
+    /// Whether a snapshot replaced the whole state. The lists are then empty, and the subscriber must read the state again (rule
+    /// P16 in docs/protocol.md).
     pub state_replaced: bool,
 }
 
@@ -56,7 +58,8 @@ pub(crate) struct Image {
 /// The function that applies one entry. It is [`model::apply`] except in tests.
 pub(crate) type Apply = fn(&mut model::State, &mut Changes, LogPosition, &model::Entry) -> model::Outcome;
 
-/// A handle to the state, shared by openraft, the rest of the node, and the server for other nodes' Raft calls. Cheap to clone.
+/// A handle to the state. It is shared by openraft, by the server that answers other nodes' Raft calls, and by the rest of this
+/// node. Cloning it is cheap.
 #[derive(Clone)]
 pub(crate) struct StateStore {
     inner: Arc<Inner>,
@@ -89,35 +92,38 @@ struct Inner {
     changes: broadcast::Sender<Arc<AppliedBatch>>,
     replies: Replies,
     digests: Digests,
-    /// Describes how the stored rows differ from what was applied, if such damage is known (rule P24).
+    /// Set when the database is found to differ from the state that the applied log entries produced. The text describes the
+    /// difference (rule P24).
     damage: Mutex<Option<String>>,
-    /// Held while the image and the database are changed: when entries are applied, a snapshot is installed, or the state is rebuilt.
+    /// Held while the image and the database are changed: when entries are applied, a snapshot is installed, or the state is
+    /// rebuilt.
     writing: tokio::sync::Mutex<()>,
     counters: Arc<Counters>,
     /// Records the first failure that the node cannot survive.
-    fatal: Fatal,
-    /// Dropped last: tells [`StateStore::closed`] that the database is closed.
+    fatal: FatalFailures,
+    /// This field is declared last so that it is dropped after the database. Dropping it closes the channel that
+    /// [`StateStore::subscribe_to_close`] returns.
     closed: watch::Sender<()>,
 }
 
 /// Creates an empty state database, and writes the pointer file.
 pub(crate) fn create(layout: &Layout, identity: &Identity) -> Result<(), OpenError> {
-    create_numbered(layout, identity, 1)
+    create_with_number(layout, identity, 1)
 }
 
-fn create_numbered(layout: &Layout, identity: &Identity, number: u64) -> Result<(), OpenError> {
-    let state = layout.state();
-    fs::create_dir_all(layout.snapshots()).map_err(OpenError::io(&state))?;
-    let path = state.join(database_name(number));
+fn create_with_number(layout: &Layout, identity: &Identity, number: u64) -> Result<(), OpenError> {
+    let state_dir = layout.state_dir();
+    fs::create_dir_all(layout.snapshots_dir()).map_err(OpenError::io(&state_dir))?;
+    let path = state_dir.join(database_name(number));
     let create_if_missing = true;
     let state_db = StateDb::open(&path, create_if_missing)?;
     let write = || -> io::Result<()> {
         let db = state_db.db()?;
         let mut batch = WriteBatch::default();
         put_identity(db, &mut batch, identity)?;
-        db.write(batch).map_err(to_io)?;
-        db.flush_wal(true).map_err(to_io)?;
-        replace_file(&layout.active(), database_name(number).as_bytes())?;
+        db.write(batch).map_err(to_io_error)?;
+        db.flush_wal(true).map_err(to_io_error)?;
+        replace_file(&layout.pointer_file(), database_name(number).as_bytes())?;
         sync_dir(layout.root())
     };
     write().map_err(OpenError::io(&path))
@@ -125,8 +131,8 @@ fn create_numbered(layout: &Layout, identity: &Identity, number: u64) -> Result<
 
 /// Creates an empty database under an unused name, and points the pointer file to it. Existing databases are left in place.
 pub(crate) fn create_replacement(layout: &Layout, identity: &Identity) -> Result<(), OpenError> {
-    let free = (1..).find(|number| !layout.state().join(database_name(*number)).exists());
-    create_numbered(layout, identity, free.unwrap_or(1))
+    let unused_number = (1..).find(|number| !layout.state_dir().join(database_name(*number)).exists());
+    create_with_number(layout, identity, unused_number.unwrap_or(1))
 }
 
 pub(crate) fn database_name(number: u64) -> String {
@@ -139,18 +145,18 @@ fn database_number(path: &Path) -> Option<u64> {
 }
 
 /// The directory of the database in use, according to the pointer file.
-pub(crate) fn active_database(layout: &Layout) -> Result<PathBuf, OpenError> {
-    let pointer = layout.active();
+pub(crate) fn active_database_path(layout: &Layout) -> Result<PathBuf, OpenError> {
+    let pointer = layout.pointer_file();
     let name = match fs::read_to_string(&pointer) {
         Ok(name) => name,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(crate::db::corrupt(pointer, "the pointer to the state database is missing"));
+            return Err(crate::db::corruption_error(pointer, "the pointer to the state database is missing"));
         }
         Err(error) => return Err(OpenError::Io { path: pointer, source: error }),
     };
-    let path = layout.state().join(name.trim());
+    let path = layout.state_dir().join(name.trim());
     if database_number(&path).is_none() {
-        return Err(crate::db::corrupt(pointer, "it does not name a state database"));
+        return Err(crate::db::corruption_error(pointer, "the pointer file does not name a state database"));
     }
     Ok(path)
 }
@@ -162,27 +168,30 @@ impl StateStore {
         identity: Identity,
         apply: Apply,
         counters: Arc<Counters>,
-        fatal: Fatal,
+        fatal: FatalFailures,
     ) -> Result<Self, OpenError> {
-        let path = active_database(&layout)?;
+        let path = active_database_path(&layout)?;
         let create_if_missing = false;
         let db = StateDb::open(&path, create_if_missing)?;
-        let damaged = |error: io::Error| crate::db::corrupt(path.clone(), error.to_string());
-        identity.check(&path, db.identity().map_err(damaged)?)?;
+        let to_corrupt_error =
+            |error: io::Error| crate::db::corruption_error(path.clone(), error.to_string());
+        identity.check(&path, db.identity().map_err(to_corrupt_error)?)?;
         let image = Image {
-            state: db.load().map_err(damaged)?,
-            applied: db.applied().map_err(damaged)?,
-            membership: db.membership().map_err(damaged)?,
+            state: db.load().map_err(to_corrupt_error)?,
+            applied: db.applied().map_err(to_corrupt_error)?,
+            membership: db.membership().map_err(to_corrupt_error)?,
         };
-        let damage = db.damage(&image.state).map_err(damaged)?;
+        // The database stores a digest (a hash) of the state that was written. Compare the loaded state with it.
+        let damage = db.check_digest(&image.state).map_err(to_corrupt_error)?;
         if let Some(damage) = &damage {
-            tracing::error!(%damage, "the stored state is not what was applied");
+            tracing::error!(%damage, "the state database does not match the applied log entries");
         }
-        let snapshot = newest_snapshot(&layout).map_err(OpenError::io(layout.snapshots()))?;
+        let snapshot =
+            prune_and_find_newest_snapshot(&layout).map_err(OpenError::io(layout.snapshots_dir()))?;
         remove_leftovers(&layout, &path);
         let inner = Inner {
             applied: watch::Sender::new(applied_index(image.applied.as_ref())),
-            changes: broadcast::Sender::new(CHANGES_MAX),
+            changes: broadcast::Sender::new(BATCH_CHANNEL_CAPACITY),
             image: RwLock::new(image),
             db: RwLock::new(Arc::new(db)),
             replies: Replies::default(),
@@ -197,8 +206,8 @@ impl StateStore {
             fatal,
             closed: watch::Sender::new(()),
         };
-        // Set the applied index from which callers wait for replies. Earlier entries have none.
-        inner.replies.applied(*inner.applied.borrow(), []);
+        // Tell `replies` which entries were applied before this start, so that no caller waits for their replies.
+        inner.replies.record_applied(*inner.applied.borrow(), []);
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -207,7 +216,7 @@ impl StateStore {
     }
 
     /// Returns a channel that never gets a value, and closes when the database is closed.
-    pub(crate) fn closed(&self) -> watch::Receiver<()> {
+    pub(crate) fn subscribe_to_close(&self) -> watch::Receiver<()> {
         self.inner.closed.subscribe()
     }
 
@@ -223,7 +232,7 @@ impl StateStore {
         &self.inner.counters
     }
 
-    pub(crate) fn fatal(&self) -> &Fatal {
+    pub(crate) fn fatal(&self) -> &FatalFailures {
         &self.inner.fatal
     }
 
@@ -239,19 +248,19 @@ impl StateStore {
         self.inner.db.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn snapshot(&self) -> MutexGuard<'_, Option<(SnapshotMeta, Arc<SnapshotDir>)>> {
+    pub(crate) fn lock_newest_snapshot(&self) -> MutexGuard<'_, Option<(SnapshotMeta, Arc<SnapshotDir>)>> {
         self.inner.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn applied(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe_to_applied_index(&self) -> watch::Receiver<u64> {
         self.inner.applied.subscribe()
     }
 
-    pub(crate) fn changes(&self) -> broadcast::Receiver<Arc<AppliedBatch>> {
+    pub(crate) fn subscribe_to_changes(&self) -> broadcast::Receiver<Arc<AppliedBatch>> {
         self.inner.changes.subscribe()
     }
 
-    /// The replies of applied entries, for callers on this node that forwarded a proposal to the leader.
+    /// The results of applied entries. A caller on this node that forwarded a proposal to the leader gets its result here.
     pub(crate) fn replies(&self) -> &Replies {
         &self.inner.replies
     }
@@ -265,24 +274,26 @@ impl StateStore {
         self.inner.damage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Describes how the stored rows differ from what was applied, if such damage is known.
+    /// Returns a description of the damage, if the database is known to differ from the state that the applied log entries
+    /// produced.
     pub(crate) fn damage(&self) -> Option<String> {
         self.lock_damage().clone()
     }
 
     pub(crate) fn report_damage(&self, damage: String) {
-        tracing::error!(%damage, "the stored state is not what was applied");
+        tracing::error!(%damage, "the state database does not match the applied log entries");
         self.lock_damage().get_or_insert(damage);
     }
 
-    /// Keeps others from changing the image and the database. It blocks the thread, so async code must not call it.
+    /// Takes the lock that every change to the image and the database requires. This call blocks the thread, so async code must
+    /// not use it.
     pub(crate) fn lock_for_writing(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.inner.writing.blocking_lock()
     }
 
     /// Replaces the database and the image in use. The caller has already rewritten the pointer file, and holds the guard from
     /// [`Self::lock_for_writing`].
-    pub(crate) fn switch(&self, db: StateDb, image: Image) {
+    pub(crate) fn replace_state(&self, db: StateDb, image: Image) {
         let index = applied_index(image.applied.as_ref());
         self.inner.digests.clear();
         *self.lock_damage() = None;
@@ -291,12 +302,12 @@ impl StateStore {
             let mut current = self.image_mut();
             let mut active = self.inner.db.write().unwrap_or_else(PoisonError::into_inner);
             // The old database's directory is deleted when its last user drops it.
-            active.supersede();
+            active.mark_superseded();
             *active = Arc::new(db);
             std::mem::replace(&mut *current, image)
         };
         self.inner.applied.send_replace(index);
-        self.inner.replies.applied(index, []);
+        self.inner.replies.record_applied(index, []);
         drop(self.inner.changes.send(Arc::new(AppliedBatch {
             index,
             state_replaced: true,
@@ -304,28 +315,29 @@ impl StateStore {
         })));
     }
 
-    /// A directory for the next state database.
-    pub(crate) fn next_database(&self) -> PathBuf {
+    /// The path for the database that will replace the one in use.
+    pub(crate) fn next_database_path(&self) -> PathBuf {
         let number = database_number(self.db().path()).unwrap_or(0) + 1;
-        self.inner.layout.state().join(database_name(number))
+        self.inner.layout.state_dir().join(database_name(number))
     }
 }
 
-/// The applied index of an image: 0 while there is none.
+/// The index of the last entry that was applied to `image`, or 0 if no entry has been applied.
 pub(crate) fn applied_index_of(image: &Image) -> u64 {
     applied_index(image.applied.as_ref())
 }
 
-/// Removes databases and half-made directories that a crash left behind.
+/// Removes what a crash left behind: databases other than `active`, and temporary directories, whose names begin with
+/// `incoming-`.
 fn remove_leftovers(layout: &Layout, active: &Path) {
-    let Ok(files) = fs::read_dir(layout.state()) else { return };
+    let Ok(files) = fs::read_dir(layout.state_dir()) else { return };
     for path in files.filter_map(|file| Some(file.ok()?.path())) {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let ours = name.starts_with("db-") || name.starts_with("incoming-");
-        if ours && path != active {
+        let is_database_or_temporary = name.starts_with("db-") || name.starts_with("incoming-");
+        if is_database_or_temporary && path != active {
             tracing::info!(path = %path.display(), "removing a left-over state directory");
             if let Err(error) = fs::remove_dir_all(&path) {
-                tracing::warn!(path = %path.display(), %error, "it could not be removed");
+                tracing::warn!(path = %path.display(), %error, "a left-over state directory could not be removed");
             }
         }
     }

@@ -17,14 +17,14 @@ use stratavore_model::NodeId;
 
 use crate::cluster::backup::BackupHeader;
 use crate::cluster::lost_quorum::recover_lost_quorum;
-use crate::cluster::recover::{RecoverParams, recover_accept_loss};
+use crate::cluster::recover::{RecoverParams, recover_accepting_data_loss};
 use crate::cluster::restore::{RestoreParams, read_backup_header, restore_from_file};
 use crate::cluster::timings::RaftTimings;
 use crate::error::{BackupError, OpenError};
-use crate::fault::{AlteredDigest, alter_rows};
+use crate::fault::{DigestHandling, alter_project_paths};
 use crate::open::{OpenParams, open};
 use crate::tests::conformance::identity;
-use crate::tests::three_nodes::{Node, assert_same_state, cluster, project, propose};
+use crate::tests::three_nodes::{Node, assert_same_state, cluster, create_project_entry, propose};
 
 fn node_set(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()
@@ -42,7 +42,7 @@ async fn p24_altered_rows_are_found_and_the_state_is_rebuilt_from_a_peer() {
 
     nodes.get_mut(&3).unwrap().stop().await;
     // The stored digest stays as it was, as with a broken disk.
-    alter_rows(nodes[&3].data_dir(), AlteredDigest::Kept).unwrap();
+    alter_project_paths(nodes[&3].data_dir(), DigestHandling::Kept).unwrap();
     propose(nodes[&1].handle(), 80..120).await;
     nodes.get_mut(&3).unwrap().restart().await;
     // The node detects the damage by itself, because the rows do not match their stored digest.
@@ -55,12 +55,16 @@ async fn p24_altered_rows_are_found_and_the_state_is_rebuilt_from_a_peer() {
     for id in 1..=3 {
         let found = nodes[&id].handle().compare_digests().await;
         assert!(found.index > 0);
-        assert_eq!((found.agree, found.differ), (node_set(&[1, 2]), node_set(&[3])), "asked of node {id}");
+        assert_eq!(
+            (found.agree, found.differ),
+            (node_set(&[1, 2]), node_set(&[3])),
+            "as reported by node {id}"
+        );
     }
 
     let unknown = nodes[&3].handle().rebuild_state_from(NodeId(9)).await.unwrap_err();
     assert!(unknown.to_string().contains("node 9"), "{unknown}");
-    let mut changes = nodes[&3].handle().changes();
+    let mut changes = nodes[&3].handle().subscribe_to_changes();
     nodes[&3].handle().rebuild_state_from(NodeId(2)).await.unwrap();
     assert!(
         changes.recv().await.unwrap().state_replaced,
@@ -109,13 +113,13 @@ async fn p19_a_lost_quorum_is_recovered_from_one_node_under_a_raised_incarnation
         at: model::Millis(9000),
     };
     let dir = nodes[&2].data_dir().to_path_buf();
-    // `recover_accept_loss` is only for a cluster with a single voter.
-    let wrong = recover_accept_loss(&dir, recover_params(2)).await.unwrap_err();
+    // `recover_accepting_data_loss` is only for a cluster with a single voter.
+    let wrong = recover_accepting_data_loss(&dir, recover_params(2)).await.unwrap_err();
     assert!(wrong.to_string().contains("3 voters"), "{wrong}");
     let recovered = recover_lost_quorum(&dir, recover_params(2)).await.unwrap();
     assert_eq!(recovered.incarnation, 2);
     assert!(recovered.last_kept >= last);
-    assert!(recovered.dropped.iter().any(|line| line.contains("1, 3")), "{:?}", recovered.dropped);
+    assert!(recovered.losses.iter().any(|line| line.contains("1, 3")), "{:?}", recovered.losses);
 
     nodes.get_mut(&2).unwrap().restart().await;
     let alone = nodes[&2].handle();
@@ -137,8 +141,8 @@ fn params(node: u64) -> RestoreParams {
         raft_address: "127.0.0.1:1".into(),
         nonce: [9; 16],
         incarnation_min: 0,
-        at: model::Millis(5000),
-        follow_up_entries: vec![project(700)],
+        now: model::Millis(5000),
+        follow_up_entries: vec![create_project_entry(700)],
     }
 }
 
@@ -152,14 +156,14 @@ async fn p1_a_backup_restores_everything_under_a_raised_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     let last = propose(nodes[&1].handle(), 10..60).await;
-    // Through a follower: the backup includes everything acknowledged before.
+    // Even a backup taken on a follower includes everything that was acknowledged before.
     let header = backup_of(&nodes[&3], &file).await;
     assert!(header.index >= last && header.incarnation == 1 && header.node_id == NodeId(3), "{header:?}");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left beside it");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
     assert_eq!(read_backup_header(&file).unwrap(), header);
     propose(nodes[&1].handle(), 60..70).await;
-    assert!(backup_of(&nodes[&1], &file).await.index > header.index, "an older one is replaced");
+    assert!(backup_of(&nodes[&1], &file).await.index > header.index, "the older backup is overwritten");
 
     let target = dir.path().join("restored");
     let (restored, ()) = restore_from_file(&file, &target, |_, _| Ok((params(7), ()))).await.unwrap();
@@ -180,10 +184,10 @@ async fn p1_a_backup_restores_everything_under_a_raised_incarnation() {
     assert_eq!(handle.read(|state| state.projects().len()), 71);
     assert_eq!(handle.state_damage(), None);
     assert_eq!(handle.membership().voters().collect::<Vec<_>>(), [NodeId(7)]);
-    let applied = handle.propose(project(800)).await.unwrap();
+    let applied = handle.propose(create_project_entry(800)).await.unwrap();
     assert!(applied.reply.rejected().is_none() && applied.index > restored.backup.index);
     let events = handle.events_after(None, 1000).unwrap();
-    assert!(events.len() > 60, "the history came along: {}", events.len());
+    assert!(events.len() > 60, "the events must be restored too: {}", events.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,8 +1,8 @@
 //! Tests proposals and reads through any node of a three-node cluster, in which node 1 is the first leader. A test name that starts with
 //! `p4_` refers to rule P4 in docs/protocol.md, and so on.
 //!
-//! `project(n)` is an entry that creates the project `p{n}`. The leader *stamps* an entry by setting its time from the leader's own clock.
-//! A *term-bound* entry is valid only in the Raft term that it names. `linearize` waits until a node has applied all that is committed.
+//! The leader *stamps* an entry by setting its time from the leader's own clock. A *term-bound* entry is valid only in the Raft
+//! term that it names. `linearize` waits until a node has applied all committed entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,9 @@ use uuid::Uuid;
 
 use crate::client::handle::Handle;
 use crate::error::{ProposeError, ReadError};
-use crate::tests::three_nodes::{Node, TIMEOUT, assert_same_state, cluster, entry, project, propose};
+use crate::tests::three_nodes::{
+    Node, TIMEOUT, assert_same_state, cluster, create_project_entry, entry, propose,
+};
 
 fn has_project(handle: &Handle, n: usize) -> bool {
     let name: model::ProjectName = format!("p{n}").parse().unwrap();
@@ -31,7 +33,7 @@ async fn every_node_accepts_proposals_and_has_applied_what_it_acknowledges() {
         writers.push(tokio::spawn(async move {
             for n in 0..40 {
                 let number = 1000 * usize::try_from(id).unwrap() + n;
-                let applied = handle.propose(project(number)).await.unwrap();
+                let applied = handle.propose(create_project_entry(number)).await.unwrap();
                 assert_eq!(applied.reply.rejected(), None);
                 assert!(has_project(&handle, number), "node {id} reads what it just wrote");
             }
@@ -42,25 +44,26 @@ async fn every_node_accepts_proposals_and_has_applied_what_it_acknowledges() {
     }
     // Concurrent proposals share network messages and syncs of the log.
     let follower = nodes[&2].handle();
-    let many = futures::future::join_all((5000..5600).map(|n| follower.propose(project(n)))).await;
-    assert!(many.iter().all(|applied| applied.as_ref().is_ok_and(|a| a.reply.rejected().is_none())));
-    let last = many.iter().map(|applied| applied.as_ref().unwrap().index).max().unwrap();
+    let results =
+        futures::future::join_all((5000..5600).map(|n| follower.propose(create_project_entry(n)))).await;
+    assert!(results.iter().all(|applied| applied.as_ref().is_ok_and(|a| a.reply.rejected().is_none())));
+    let last = results.iter().map(|applied| applied.as_ref().unwrap().index).max().unwrap();
     assert_same_state(&nodes[&1], &nodes[&2], last).await;
     assert_same_state(&nodes[&1], &nodes[&3], last).await;
 
     // A follower returns the same refusal as the leader.
-    let refused = follower.propose(project(5000)).await.unwrap().reply;
-    let refused_by_leader = nodes[&1].handle().propose(project(5000)).await.unwrap().reply;
+    let refused = follower.propose(create_project_entry(5000)).await.unwrap().reply;
+    let refused_by_leader = nodes[&1].handle().propose(create_project_entry(5000)).await.unwrap().reply;
     assert!(refused.rejected().is_some());
     assert_eq!(refused, refused_by_leader);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proposals_that_wait_share_entries_and_each_gets_its_own_answer() {
+async fn queued_proposals_share_log_entries_and_each_gets_its_own_reply() {
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
     // Each project is proposed twice. One of the two must be refused, even if both are in the same log entry.
-    let proposals = (0..1200).map(|n| leader.propose(project(7000 + n / 2)));
+    let proposals = (0..1200).map(|n| leader.propose(create_project_entry(7000 + n / 2)));
     let answers = futures::future::join_all(proposals).await;
     let answers: Vec<_> = answers.into_iter().map(Result::unwrap).collect();
     for (n, pair) in answers.chunks(2).enumerate() {
@@ -77,7 +80,7 @@ async fn proposals_that_wait_share_entries_and_each_gets_its_own_answer() {
 async fn p7_a_term_bound_entry_is_never_forwarded() {
     let nodes = cluster().await;
     let term = nodes[&1].handle().metrics().term;
-    let mut term_bound = project(77);
+    let mut term_bound = create_project_entry(77);
     term_bound.term = Some(term);
     // Node 2 may have applied the leader's entries before it has published who the leader is.
     let mut leadership = nodes[&2].handle().leadership();
@@ -91,18 +94,18 @@ async fn p7_a_term_bound_entry_is_never_forwarded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_leader_may_propose_system_entries() {
     let nodes = cluster().await;
-    let decided = model::Entry { actor: model::Actor::System, ..project(78) };
-    let refused = nodes[&2].handle().propose(decided.clone()).await.unwrap_err();
+    let system_entry = model::Entry { actor: model::Actor::System, ..create_project_entry(78) };
+    let refused = nodes[&2].handle().propose(system_entry.clone()).await.unwrap_err();
     assert!(matches!(refused, ProposeError::Refused(_)), "{refused}");
     assert!(!has_project(nodes[&1].handle(), 78));
-    assert!(nodes[&1].handle().propose(decided).await.unwrap().reply.rejected().is_none());
+    assert!(nodes[&1].handle().propose(system_entry).await.unwrap().reply.rejected().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p4_the_leader_stamps_forwarded_entries() {
     let nodes = cluster().await;
     nodes[&1].handle().set_leader_clock(Arc::new(|| model::Millis(777_000)));
-    let mut future_entry = project(901);
+    let mut future_entry = create_project_entry(901);
     future_entry.at = model::Millis(999_999_999);
     nodes[&3].handle().propose(future_entry).await.unwrap();
     assert_eq!(nodes[&3].handle().read(model::State::now), model::Millis(777_000));
@@ -112,7 +115,7 @@ async fn p4_the_leader_stamps_forwarded_entries() {
 async fn p4_the_leader_stamps_the_parts_of_a_forwarded_batch() {
     let nodes = cluster().await;
     nodes[&1].handle().set_leader_clock(Arc::new(|| model::Millis(777_000)));
-    let mut part = project(905);
+    let mut part = create_project_entry(905);
     part.at = model::Millis(999_999_999);
     let batch = entry(model::Actor::System, model::Command::Batch(vec![part]));
     nodes[&3].handle().propose(batch).await.unwrap();
@@ -125,18 +128,18 @@ async fn p4_term_bound_entries_keep_their_time_and_speculative_pairs_are_stamped
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
     leader.set_leader_clock(Arc::new(|| model::Millis(777_000)));
-    let (mut decided, term) = (project(902), leader.metrics().term);
-    (decided.term, decided.at) = (Some(term), model::Millis(778_000));
-    leader.propose(decided).await.unwrap();
+    let (mut term_bound, term) = (create_project_entry(902), leader.metrics().term);
+    (term_bound.term, term_bound.at) = (Some(term), model::Millis(778_000));
+    leader.propose(term_bound).await.unwrap();
     assert_eq!(leader.read(model::State::now), model::Millis(778_000));
     // A speculative pair is two entries that the leader proposes in one append.
-    let (mut first, second) = (project(903), project(904));
+    let (mut first, second) = (create_project_entry(903), create_project_entry(904));
     first.at = model::Millis(999_999_999);
     leader.propose_speculative(first, second).await.unwrap();
     assert_eq!(
         leader.read(model::State::now),
         model::Millis(778_000),
-        "the stamp is behind, the caller's clock ahead"
+        "the caller's later time is replaced, and the leader's earlier time does not move the state's clock back"
     );
 }
 
@@ -153,7 +156,7 @@ async fn p4_a_proposal_that_waited_for_an_election_gets_the_new_leaders_time() {
     let waiting = [2_u64, 3].map(|id| {
         let handle = nodes[&id].handle().clone();
         async move {
-            let proposal = project(910 + usize::try_from(id).unwrap());
+            let proposal = create_project_entry(910 + usize::try_from(id).unwrap());
             while let Err(error) = handle.propose(proposal.clone()).await {
                 let is_retryable = matches!(error, ProposeError::Unknown(_) | ProposeError::NotLeader { .. });
                 assert!(is_retryable, "{error}");
@@ -170,7 +173,7 @@ async fn reads_through_any_node_see_every_write_that_came_before() {
     let nodes = cluster().await;
     for n in 0..30_usize {
         let (writer, reader) = (&nodes[&(n as u64 % 3 + 1)], &nodes[&((n as u64 + 1) % 3 + 1)]);
-        writer.handle().propose(project(2000 + n)).await.unwrap();
+        writer.handle().propose(create_project_entry(2000 + n)).await.unwrap();
         reader.handle().linearize().await.unwrap();
         assert!(has_project(reader.handle(), 2000 + n), "round {n}");
     }
@@ -204,21 +207,21 @@ async fn p17_a_node_without_a_quorum_stops_being_fresh() {
     };
     for id in 1..=3 {
         let waited = tokio::time::timeout(TIMEOUT, until_fresh(nodes[&id].handle().clone())).await;
-        waited.expect("it is confirmed in the background");
-        assert!(!nodes[&id].handle().out_of_contact());
+        waited.expect("a background check makes the node fresh");
+        assert!(!nodes[&id].handle().is_cut_off());
     }
     nodes.get_mut(&1).unwrap().stop().await;
     nodes.get_mut(&2).unwrap().stop().await;
     let alone = nodes[&3].handle().clone();
     let cut_off = async {
-        while alone.is_fresh() || !alone.out_of_contact() {
+        while alone.is_fresh() || !alone.is_cut_off() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, cut_off).await.expect("without a quorum nothing is confirmed");
+    tokio::time::timeout(TIMEOUT, cut_off).await.expect("a node without a quorum becomes cut off");
     assert!(alone.linearize().await.is_err());
-    let lost = alone.propose(project(1)).await.unwrap_err();
-    assert!(!matches!(lost, ProposeError::Stopped(_)), "{lost}");
+    let error = alone.propose(create_project_entry(1)).await.unwrap_err();
+    assert!(!matches!(error, ProposeError::Stopped(_)), "{error}");
 }
 
 /// Creates projects through one node until `stop` is set, and retries each with the same request id. Returns the numbers of the
@@ -232,7 +235,7 @@ async fn write_until_stopped(
     let mut acknowledged = Vec::new();
     let mut n = first;
     while !stop.load(Ordering::SeqCst) {
-        let mut proposal = project(n);
+        let mut proposal = create_project_entry(n);
         proposal.request_id = Some(Uuid::from_u128(0x4000_0000_8000_0000_0000_0000 + n as u128));
         loop {
             match handle.propose(proposal.clone()).await {
@@ -258,7 +261,7 @@ async fn wait_for_writes(done: &AtomicUsize, count: usize) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, waited).await.expect("writes go on");
+    tokio::time::timeout(TIMEOUT, waited).await.expect("writes keep succeeding");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -19,7 +19,7 @@ use openraft::storage::{
 
 use crate::cluster::bootstrap::create_stores;
 use crate::cluster::lost_quorum::recover_lost_quorum;
-use crate::cluster::recover::{RecoverParams, recover_accept_loss};
+use crate::cluster::recover::{RecoverParams, recover_accepting_data_loss};
 use crate::cluster::timings::RaftTimings;
 use crate::error::OpenError;
 use crate::layout::Layout;
@@ -65,7 +65,7 @@ impl Script {
         log.blocking_append(blanks(2, 10..20)).await.unwrap();
         self.acknowledged("last 2 19");
         log.close().await.unwrap();
-        // From here on either end of the log is valid; after the truncation, only the new one.
+        // Until the truncation completes, the log may end at either the old or the new last entry.
         self.acknowledged("truncating 2 14");
         log.truncate_after(Some(log_id(2, 14))).await.unwrap();
         self.acknowledged("last 2 14");
@@ -135,7 +135,7 @@ async fn child() {
     let journal = OpenOptions::new().append(true).create(true).open(dir.join("journal")).unwrap();
     let mut script = Script { layout: Layout::new(&dir), journal };
     // From here on, the process aborts when it reaches the point with this number.
-    sync_point::arm(point.parse().unwrap());
+    sync_point::abort_at(point.parse().unwrap());
     match kind.as_str() {
         "log" => script.log().await,
         "build" => script.build().await,
@@ -143,7 +143,7 @@ async fn child() {
         "recover" => script.recover().await,
         other => panic!("no script {other}"),
     }
-    sync_point::arm(u64::MAX);
+    sync_point::abort_at(u64::MAX);
     script.acknowledged("end");
 }
 
@@ -198,7 +198,7 @@ async fn at_every_point(
             return point;
         }
     }
-    panic!("{kind}: the script never got through");
+    panic!("{kind}: the script never ran to completion");
 }
 
 async fn check_log(stores: &Stores, journal: &[String]) {
@@ -212,7 +212,7 @@ async fn check_log(stores: &Stores, journal: &[String]) {
     let needed = newest(journal, "last").map(|at| log_id(at[0], at[1]));
     let is_truncating = journal.last().is_some_and(|line| line.starts_with("truncating"));
     let truncated_to = newest(journal, "truncating").map(|at| log_id(at[0], at[1])).filter(|_| is_truncating);
-    // Between the request for a truncation and its completion, both ends are valid.
+    // Between the request for a truncation and its completion, the old and the new last entry are both valid.
     let needed = if last < needed && truncated_to.is_some() { needed.min(truncated_to) } else { needed };
     assert!(last >= needed, "acknowledged {needed:?}, found {last:?}: {journal:?}");
     if let Some(purged) = newest(journal, "purged") {
@@ -220,7 +220,7 @@ async fn check_log(stores: &Stores, journal: &[String]) {
     }
     let purge_limit = newest(journal, "purging").map_or(0, |purging| purging[0] + 1);
     let first = state.last_purged_log_id.next_index();
-    assert!(first <= purge_limit, "nothing is purged unasked: {first}, {journal:?}");
+    assert!(first <= purge_limit, "more was purged than requested: {first}, {journal:?}");
     // The remaining entries are readable and have no gap.
     let entries = log.try_get_log_entries(0..).await.unwrap();
     assert!(entries.iter().map(|entry| entry.log_id.index()).eq(first..last.next_index()), "{journal:?}");
@@ -230,9 +230,9 @@ async fn check_log(stores: &Stores, journal: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_a_death_at_any_point_of_the_log_loses_nothing_acknowledged() {
+async fn p19_a_crash_at_any_point_of_a_log_write_loses_nothing_acknowledged() {
     let points = at_every_point("log", |_| {}, check_log).await;
-    assert!(points > 20, "only {points} points: the scripts or the places are gone");
+    assert!(points > 20, "only {points} crash points: script steps or crash points are missing");
 }
 
 async fn check_state(stores: &Stores, journal: &[String]) {
@@ -273,13 +273,13 @@ async fn check_state(stores: &Stores, journal: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_a_death_at_any_point_of_a_snapshot_leaves_the_old_or_the_new_one() {
+async fn p19_a_crash_while_building_a_snapshot_leaves_the_old_or_the_new_one() {
     let points = at_every_point("build", |_| {}, check_state).await;
     assert!(points > 8, "only {points} points");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_a_death_at_any_point_of_an_install_leaves_the_old_or_the_new_state() {
+async fn p19_a_crash_while_installing_a_snapshot_leaves_the_old_or_the_new_state() {
     // All runs copy the same source node, because they only read its snapshot.
     let source = tempfile::tempdir().unwrap();
     let source_node = Layout::new(source.path());
@@ -311,7 +311,7 @@ async fn create_one_of_three_voters(layout: &Layout) {
     apply(&mut StateMachine::new(stores.state.clone()), entries).await;
     log.close().await.unwrap();
     // Wait until both databases are closed, which drops the senders of these channels.
-    let closed = [stores.log.closed(), stores.state.closed()];
+    let closed = [stores.log.subscribe_to_close(), stores.state.subscribe_to_close()];
     drop((log, stores));
     for mut closed in closed {
         while closed.changed().await.is_ok() {}
@@ -319,7 +319,7 @@ async fn create_one_of_three_voters(layout: &Layout) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() {
+async fn p1_an_interrupted_forced_recovery_must_be_repeated_before_the_node_runs() {
     let (mut refused, mut point) = (0, 0);
     while point < POINTS_MAX {
         // The later crash points belong to an ordinary commit and are all alike, so most of them are skipped.
@@ -351,7 +351,7 @@ async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() 
                 Err(other) => panic!("{point}: {other}"),
             }
             // A plain `--accept-loss` must also continue the interrupted recovery.
-            let again = recover_accept_loss(dir.path(), recovery()).await;
+            let again = recover_accepting_data_loss(dir.path(), recovery()).await;
             match again {
                 Ok(_) => {}
                 Err(OpenError::OtherVoters { .. }) => {
@@ -364,14 +364,14 @@ async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() 
         drop(server);
         assert!(handle.read(stratavore_model::State::incarnation) >= 2, "{point}");
         assert_eq!(handle.membership().voters().count(), 1, "{point}");
-        assert_eq!(handle.read(|state| state.projects().len()), 11, "{point}: all of the log counts");
+        assert_eq!(handle.read(|state| state.projects().len()), 11, "{point}: the whole log is applied");
         handle.shutdown().await;
         if ended {
             assert!(refused > 8, "only {refused} refusals");
             return;
         }
     }
-    panic!("the recovery never got through");
+    panic!("the recovery never ran to completion");
 }
 
 fn copy_tree(from: &Path, to: &Path) {

@@ -1,7 +1,7 @@
 //! Tests planned transfers of leadership, nodes that may not lead, and changes of membership (rule P21 in docs/protocol.md).
 //!
-//! `cluster()` starts three voters, of which node 1 leads. `project(n)` is an entry that creates project number `n`. `propose` creates one
-//! project for each number of a range, and returns the index of the last entry.
+//! `cluster()` starts three voters, of which node 1 leads. `propose` creates one project for each number of a range, and
+//! returns the index of the last entry.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,11 +11,11 @@ use stratavore_model::NodeId;
 
 use crate::error::{MembershipError, TransferError};
 use crate::tests::three_nodes::{
-    Node, TIMEOUT, assert_same_state, cluster, project, propose, wait_until_applied,
+    Node, TIMEOUT, assert_same_state, cluster, create_project_entry, propose, wait_until_applied,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_over_under_writes() {
+async fn leadership_is_transferred_during_writes() {
     let nodes = cluster().await;
     let stop = Arc::new(AtomicBool::new(false));
     // The longest time that one write has taken.
@@ -26,7 +26,7 @@ async fn leadership_is_handed_over_under_writes() {
             let mut n = 500;
             while !stop.load(Ordering::SeqCst) {
                 let began = Instant::now();
-                let applied = handle.propose(project(n)).await.unwrap();
+                let applied = handle.propose(create_project_entry(n)).await.unwrap();
                 assert!(applied.reply.rejected().is_none());
                 let mut longest = longest.lock().unwrap();
                 *longest = longest.max(began.elapsed());
@@ -40,7 +40,7 @@ async fn leadership_is_handed_over_under_writes() {
     for id in 1..=3 {
         let mut leadership = nodes[&id].handle().leadership();
         let learned = leadership.wait_for(|now| now.leader == Some(NodeId(2)) && now.term > term);
-        tokio::time::timeout(TIMEOUT, learned).await.expect("every node learns of it").unwrap();
+        tokio::time::timeout(TIMEOUT, learned).await.expect("every node learns of the new leader").unwrap();
     }
     let mut last_index = propose(nodes[&1].handle(), 100..140).await;
     // A write that waits less than three seconds shows that no ordinary election took place, since an election first waits for the old
@@ -65,9 +65,9 @@ async fn leadership_is_handed_over_under_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p24_a_node_that_may_not_lead_gets_no_transfer_and_does_not_campaign() {
     let mut nodes = cluster().await;
-    nodes[&2].handle().set_may_lead(false);
-    let named = nodes[&1].handle().transfer_leadership(Some(NodeId(2))).await.unwrap_err();
-    assert!(matches!(&named, TransferError::Refused(reason) if reason.contains("may not lead")), "{named}");
+    nodes[&2].handle().set_willing_to_lead(false);
+    let error = nodes[&1].handle().transfer_leadership(Some(NodeId(2))).await.unwrap_err();
+    assert!(matches!(&error, TransferError::Refused(reason) if reason.contains("may not lead")), "{error}");
     // The transfer was refused before it began, so node 1 still leads.
     propose(nodes[&1].handle(), 50..55).await;
     assert_eq!(nodes[&1].handle().transfer_leadership(None).await.unwrap(), NodeId(3));
@@ -78,7 +78,7 @@ async fn p24_a_node_that_may_not_lead_gets_no_transfer_and_does_not_campaign() {
     nodes.get_mut(&3).unwrap().stop().await;
     let mut leadership = nodes[&2].handle().leadership();
     let elected = leadership.wait_for(|now| now.leader == Some(NodeId(1)));
-    tokio::time::timeout(TIMEOUT, elected).await.expect("the other is elected").unwrap();
+    tokio::time::timeout(TIMEOUT, elected).await.expect("node 1 is elected").unwrap();
     propose(nodes[&2].handle(), 60..65).await;
 }
 
@@ -100,7 +100,7 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     // Keep node 1 the leader. The removed node 3 will later ask its last known leader whether it is still a member. After an election, it
     // would learn of its removal only because its key is refused, which this test does not simulate.
     let others = [nodes[&2].handle(), fourth.handle()];
-    others.iter().for_each(|other| other.core().set_may_lead(false));
+    others.iter().for_each(|other| other.core().set_willing_to_lead(false));
     let leader = nodes[&1].handle();
     // Each change names the membership that it is based on, and is refused if that is outdated.
     let membership = leader.membership();
@@ -109,22 +109,25 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     assert!(matches!(early, MembershipError::Conflict(_)), "not a learner yet: {early}");
     leader.add_learner(&membership, NodeId(4), fourth.address.to_string()).await.unwrap();
     wait_until_caught_up(&nodes[&1], 4).await;
-    assert!(leader.set_voters(&membership, voters).await.is_err(), "an old view is refused");
+    assert!(leader.set_voters(&membership, voters).await.is_err(), "an outdated membership is refused");
     let membership = leader.membership();
     leader.set_voters(&membership, voters).await.unwrap();
     leader.remove_learner(&leader.membership(), NodeId(3)).await.unwrap();
     let now = leader.membership();
     assert_eq!(now.voters().collect::<Vec<_>>(), [1, 2, 4].map(NodeId));
-    // `joint` would mean that the change is half done, with both the old and the new voters in force.
-    assert!(!now.joint && now.members.iter().all(|member| member.node != NodeId(3)), "{now:?}");
+    // `is_joint` would mean that the change is half done, with both the old and the new voters in force.
+    assert!(!now.is_joint && now.members.iter().all(|member| member.node != NodeId(3)), "{now:?}");
     let last_index = propose(fourth.handle(), 20..40).await;
     assert_same_state(&nodes[&1], &fourth, last_index).await;
 
     // Node 3 restarts after its removal. It learns that it was removed, and does not disrupt the others.
     nodes.get_mut(&3).unwrap().restart().await;
-    nodes[&3].handle().core().set_may_lead(false);
-    let mut removed = nodes[&3].handle().removed();
-    tokio::time::timeout(TIMEOUT, removed.wait_for(|removed| *removed)).await.expect("it is told").unwrap();
+    nodes[&3].handle().core().set_willing_to_lead(false);
+    let mut removed = nodes[&3].handle().subscribe_to_removal();
+    tokio::time::timeout(TIMEOUT, removed.wait_for(|removed| *removed))
+        .await
+        .expect("node 3 learns of its removal")
+        .unwrap();
     propose(nodes[&2].handle(), 40..45).await;
 }
 
@@ -134,16 +137,19 @@ async fn a_removed_node_notices_and_the_others_continue() {
     let leader = nodes[&1].handle();
     let progress = leader.progress();
     assert_eq!(progress.len(), 3);
-    assert!(progress.iter().all(|member| member.voter && member.lag <= 100), "{progress:?}");
-    assert!(nodes[&2].handle().progress().is_empty(), "only the leader knows");
-    let voter = leader.remove_learner(&leader.membership(), NodeId(2)).await.unwrap_err();
-    assert!(matches!(voter, MembershipError::Conflict(_)), "it has a vote: {voter}");
-    let mut removed = nodes[&2].handle().removed();
+    assert!(progress.iter().all(|member| member.is_voter && member.lag <= 100), "{progress:?}");
+    assert!(nodes[&2].handle().progress().is_empty(), "only the leader tracks replication progress");
+    let error = leader.remove_learner(&leader.membership(), NodeId(2)).await.unwrap_err();
+    assert!(matches!(error, MembershipError::Conflict(_)), "node 2 is still a voter: {error}");
+    let mut removed = nodes[&2].handle().subscribe_to_removal();
     assert!(!*removed.borrow());
     leader.set_voters(&leader.membership(), [1, 3].map(NodeId)).await.unwrap();
-    assert!(!*removed.borrow(), "without a vote it is a member still");
+    assert!(!*removed.borrow(), "a learner is still a member");
     leader.remove_learner(&leader.membership(), NodeId(2)).await.unwrap();
-    tokio::time::timeout(TIMEOUT, removed.wait_for(|removed| *removed)).await.expect("it notices").unwrap();
-    assert!(!*nodes[&3].handle().removed().borrow());
+    tokio::time::timeout(TIMEOUT, removed.wait_for(|removed| *removed))
+        .await
+        .expect("node 2 learns of its removal")
+        .unwrap();
+    assert!(!*nodes[&3].handle().subscribe_to_removal().borrow());
     propose(nodes[&3].handle(), 30..40).await;
 }

@@ -21,15 +21,15 @@ use tonic::{Code, Status};
 
 use crate::cluster::bootstrap::create_stores;
 use crate::cluster::timings::RaftTimings;
-use crate::db::{self, FORMAT, Recovery};
-use crate::fatal::Fatal;
+use crate::db::{self, FORMAT_VERSION, Recovery};
+use crate::fatal::FatalFailures;
 use crate::layout::Layout;
 use crate::log::tail::{Scan, Tail};
 use crate::metrics::Counters;
 use crate::network::Connector;
 use crate::network::client::{Client, Network, PeerClient};
 use crate::open::{OpenParams, Stores, assemble, open, open_mark, open_stores, start};
-use crate::record::position::{log_id_to_pb, stored_membership_to_pb, vote_to_pb};
+use crate::record::raft_types::{log_id_to_pb, stored_membership_to_pb, vote_to_pb};
 use crate::state::db::Identity;
 use crate::state::store::StateStore;
 use crate::tests::conformance::identity;
@@ -66,14 +66,14 @@ fn header() -> pb::SnapshotRequest {
         vote: Some(vote_to_pb(&leader_vote())),
         last: Some(log_id_to_pb(&log_id(1, 50))),
         membership: Some(stored_membership_to_pb(&StoredMembership::default())),
-        row_format: FORMAT,
+        row_format: FORMAT_VERSION,
         ..pb::SnapshotHeader::default()
     };
     pb::SnapshotRequest { part: Some(Part::Header(header)) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p20_no_append_is_taken_between_the_offer_and_the_end_of_a_snapshot() {
+async fn p20_appends_are_refused_while_a_snapshot_is_being_received() {
     let node = Node::start(2).await;
     let mut client = client_of(&node);
     send_heartbeat(&mut client).await.expect("an idle follower answers");
@@ -96,11 +96,11 @@ async fn p20_no_append_is_taken_between_the_offer_and_the_end_of_a_snapshot() {
     assert_eq!(second.code(), Code::Unavailable);
     assert!(second.message().contains("another snapshot"), "{second}");
 
-    // The transfer breaks off: nothing of it stays, and appends are accepted again.
+    // Interrupt the transfer: it leaves no files behind, and appends are accepted again.
     drop(parts);
     let broken = transfer.await.unwrap().unwrap_err();
     assert!(broken.message().contains("broke off"), "{broken}");
-    send_heartbeat(&mut client).await.expect("appends are taken again");
+    send_heartbeat(&mut client).await.expect("appends are accepted again");
     let left = std::fs::read_dir(node.data_dir().join("state")).unwrap();
     assert!(
         left.filter_map(Result::ok).all(|file| !file.file_name().to_string_lossy().starts_with("incoming"))
@@ -124,16 +124,16 @@ fn blockable_apply(
 
 /// Opens the stores like `open_stores`, but with [`blockable_apply`] as the function that applies entries.
 fn stores_with_blockable_apply(layout: &Layout, identity: Identity) -> Stores {
-    let log = db::open_log(&layout.log(), false, Recovery::RefuseDamage).unwrap();
+    let log = db::open_log(&layout.log_dir(), false, Recovery::RefuseDamage).unwrap();
     let Scan::Intact(tail) = Tail::scan(&log).unwrap() else { panic!("a damaged log") };
-    let (counters, fatal) = (Arc::<Counters>::default(), Fatal::new(layout.reserve()));
+    let (counters, fatal) = (Arc::<Counters>::default(), FatalFailures::new(layout.disk_reserve_file()));
     let state =
         StateStore::open(layout.clone(), identity, blockable_apply, counters.clone(), fatal.clone()).unwrap();
     assemble(log, tail, open_mark(layout).unwrap(), state, counters, fatal).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn p20_a_snapshot_is_taken_only_when_everything_committed_is_applied() {
+async fn p20_a_snapshot_is_accepted_only_when_everything_committed_is_applied() {
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());
     let identity = Identity { node_id: NodeId(2), ..identity() };
@@ -161,7 +161,7 @@ async fn p20_a_snapshot_is_taken_only_when_everything_committed_is_applied() {
     // Unblock before any assertion can fail, because a blocked task would keep the test process from exiting.
     APPLY_BLOCKED.store(false, Ordering::SeqCst);
     assert!(early.message().contains("busy: committed entries"), "{early}");
-    assert_eq!(early.code(), Code::Unavailable, "the leader offers it again");
+    assert_eq!(early.code(), Code::Unavailable, "this code makes the leader retry the snapshot");
 
     // Retry as a leader would, because openraft learns of an applied entry a moment after the state has changed.
     let offered = async {
@@ -173,8 +173,9 @@ async fn p20_a_snapshot_is_taken_only_when_everything_committed_is_applied() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let taken = tokio::time::timeout(TIMEOUT, offered).await.expect("it is applied");
-    assert!(taken.message().contains("broke off"), "{taken}");
+    let status = tokio::time::timeout(TIMEOUT, offered).await.expect("the committed entries are applied");
+    // The snapshot was accepted this time. It fails only because the stream ends after the header.
+    assert!(status.message().contains("broke off"), "{status}");
     serving.abort();
 }
 
@@ -187,7 +188,7 @@ fn option() -> RPCOption {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_exchange_that_answered_everything_ends_without_an_error() {
+async fn a_fully_answered_append_stream_ends_without_an_error() {
     let node = Node::start(2).await;
     let mut peer = peer(connector(Arc::default()), node.address.to_string()).await;
     for _ in 0..3 {
@@ -205,14 +206,14 @@ async fn an_unreachable_peer_is_not_dialled_before_there_is_a_request() {
     let mut peer = peer(connector(dials.clone()), dead).await;
     let nothing = futures::stream::pending::<AppendEntriesRequest<TypeConfig>>();
     let exchange = tokio::time::timeout(Duration::from_millis(200), peer.stream_append(nothing, option()));
-    assert!(exchange.await.is_err(), "it waits for the first request");
+    assert!(exchange.await.is_err(), "the client waits for the first request");
     assert_eq!(dials.load(Ordering::Relaxed), 0);
     assert!(peer.stream_append(futures::stream::iter([heartbeat()]), option()).await.is_err());
     assert!(dials.load(Ordering::Relaxed) >= 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p20_what_is_known_to_be_committed_is_applied_before_the_port_can_open() {
+async fn p20_entries_known_to_be_committed_are_applied_before_the_port_opens() {
     let (_socket, dead) = refusing_port();
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());
@@ -238,5 +239,9 @@ async fn p20_what_is_known_to_be_committed_is_applied_before_the_port_can_open()
         connector: Some(connector(Arc::default())),
     };
     let (handle, _server) = open(params).await.unwrap();
-    assert_eq!(*handle.applied().borrow(), 9, "all that was known to be committed, and nothing else");
+    assert_eq!(
+        *handle.subscribe_to_applied_index().borrow(),
+        9,
+        "exactly the entries known to be committed are applied"
+    );
 }

@@ -17,15 +17,15 @@ use stratavore_model as model;
 use tempfile::TempDir;
 
 use crate::cluster::bootstrap::create_stores;
-use crate::db::{self, LOGS, META, Recovery, family};
+use crate::db::{self, LOGS, META, Recovery, column_family};
 use crate::error::OpenError;
 use crate::layout::Layout;
 use crate::log::mark::{Mark, MarkFile};
-use crate::log::store::{Cell, LogStore};
+use crate::log::store::{LogStore, MetaCell};
 use crate::metrics::Counters;
 use crate::open::{Stores, open_stores};
 use crate::record::encode_entry;
-use crate::record::position::vote_to_pb;
+use crate::record::raft_types::vote_to_pb;
 use crate::state::machine::StateMachine;
 use crate::state::store::StateStore;
 use crate::tests::conformance::identity;
@@ -64,7 +64,7 @@ impl Node {
     /// Opens the log database directly, without the checks of the log store.
     fn raw_log(&self) -> rocksdb::DB {
         let create = false;
-        db::open_log(&self.layout.log(), create, Recovery::RefuseDamage).unwrap()
+        db::open_log(&self.layout.log_dir(), create, Recovery::RefuseDamage).unwrap()
     }
 }
 
@@ -138,10 +138,10 @@ async fn p19_the_mark_advances_with_the_log_and_is_lowered_before_a_truncation()
     let mut log = node.log();
     log.blocking_append(blanks(1, 0..10)).await.unwrap();
     log.close().await.unwrap();
-    let last = || MarkFile::open(&node.layout.mark()).unwrap().unwrap().written().last;
+    let last = || MarkFile::open(&node.layout.high_water_mark_file()).unwrap().unwrap().last_written().last;
     assert_eq!(last(), Some(log_id(1, 9)));
     log.truncate_after(Some(log_id(1, 4))).await.unwrap();
-    assert_eq!(last(), Some(log_id(1, 4)), "at once, not within a second");
+    assert_eq!(last(), Some(log_id(1, 4)), "the mark is lowered immediately, not by the periodic update");
     log.truncate_after(None).await.unwrap();
     assert_eq!(last(), None);
     drop(log);
@@ -163,7 +163,7 @@ async fn assert_corrupt_after(change: impl FnOnce(&rocksdb::DB, &mut WriteBatch)
     }
     match node.open().map(|_| ()) {
         Err(OpenError::Corrupt { file, detail: found, .. }) => {
-            assert!(file.starts_with(node.layout.log()), "{}", file.display());
+            assert!(file.starts_with(node.layout.log_dir()), "{}", file.display());
             assert!(found.contains(detail), "{found}");
         }
         other => panic!("{other:?}"),
@@ -171,11 +171,11 @@ async fn assert_corrupt_after(change: impl FnOnce(&rocksdb::DB, &mut WriteBatch)
 }
 
 fn stored_entry(raw: &rocksdb::DB, index: u64) -> Vec<u8> {
-    raw.get_cf(family(raw, LOGS).unwrap(), index.to_be_bytes()).unwrap().unwrap()
+    raw.get_cf(column_family(raw, LOGS).unwrap(), index.to_be_bytes()).unwrap().unwrap()
 }
 
 fn log_family(raw: &rocksdb::DB) -> &rocksdb::ColumnFamily {
-    family(raw, LOGS).unwrap()
+    column_family(raw, LOGS).unwrap()
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn p19_missing_foreign_misplaced_and_altered_entries_are_detected() {
     // An entry with a valid checksum that belongs to a different log: it names 77 as the checksum of the entry before it.
     assert_corrupt_after(
         |raw, batch| {
-            let other = crate::codec::seal(4, 77, b"").0;
+            let other = crate::codec::wrap_with_checksum(4, 77, b"").0;
             batch.put_cf(log_family(raw), 4_u64.to_be_bytes(), other);
         },
         "entry 4 does not follow",
@@ -196,7 +196,7 @@ async fn p19_missing_foreign_misplaced_and_altered_entries_are_detected() {
     .await;
     assert_corrupt_after(
         |raw, batch| batch.put_cf(log_family(raw), 4_u64.to_be_bytes(), stored_entry(raw, 5)),
-        "belongs at 5",
+        "names position 5",
     )
     .await;
     assert_corrupt_after(
@@ -209,7 +209,7 @@ async fn p19_missing_foreign_misplaced_and_altered_entries_are_detected() {
     )
     .await;
     assert_corrupt_after(
-        |raw, batch| batch.put_cf(family(raw, META).unwrap(), Cell::Vote.key(), b"x"),
+        |raw, batch| batch.put_cf(column_family(raw, META).unwrap(), MetaCell::Vote.key(), b"x"),
         "Vote",
     )
     .await;
@@ -247,14 +247,14 @@ async fn p19_a_lost_entry_vote_or_committed_entry_is_detected() {
     assert_below_mark_after(|_, raw, batch| delete_from(raw, batch, 9), "entry 9 of term 3").await;
     let lower_vote = |_: &Node, raw: &rocksdb::DB, batch: &mut WriteBatch| {
         let vote = vote_to_pb(&Vote::new_committed(2, 1)).encode_to_vec();
-        batch.put_cf(family(raw, META).unwrap(), Cell::Vote.key(), Cell::Vote.seal(&vote));
+        batch.put_cf(column_family(raw, META).unwrap(), MetaCell::Vote.key(), MetaCell::Vote.seal(&vote));
     };
     assert_below_mark_after(lower_vote, "a vote of term 2").await;
     // The mark can be up to a second old. Then only the stored committed position reveals the loss.
     let lose_committed = |node: &Node, raw: &rocksdb::DB, batch: &mut WriteBatch| {
         delete_from(raw, batch, 5);
-        let mut file = MarkFile::open(&node.layout.mark()).unwrap().unwrap();
-        let mark = Mark { last: Some(log_id(3, 4)), ..file.written().clone() };
+        let mut file = MarkFile::open(&node.layout.high_water_mark_file()).unwrap().unwrap();
+        let mark = Mark { last: Some(log_id(3, 4)), ..file.last_written().clone() };
         file.write(mark).unwrap();
     };
     assert_below_mark_after(lose_committed, "entry 8 of term 3 committed").await;
@@ -266,10 +266,15 @@ async fn p22_a_newer_storage_format_is_refused() {
     {
         let raw = node.raw_log();
         let newer = Message::encode_to_vec(&stratavore_proto::raft::StoreIdentity {
-            format: db::FORMAT + 1,
+            format: db::FORMAT_VERSION + 1,
             ..identity().to_pb()
         });
-        raw.put_cf(family(&raw, META).unwrap(), Cell::Identity.key(), Cell::Identity.seal(&newer)).unwrap();
+        raw.put_cf(
+            column_family(&raw, META).unwrap(),
+            MetaCell::Identity.key(),
+            MetaCell::Identity.seal(&newer),
+        )
+        .unwrap();
     }
     assert!(matches!(node.open().map(|_| ()), Err(OpenError::UnknownFormat { found: 2, known: 1, .. })));
 }
@@ -361,7 +366,7 @@ async fn state_and_snapshot_survive_reopening() {
     let other = Node::new();
     let other_stores = other.open().unwrap();
     let mut follower = StateMachine::new(other_stores.state.clone());
-    let mut changes = other_stores.state.changes();
+    let mut changes = other_stores.state.subscribe_to_changes();
     follower.install_snapshot(&current.meta, current.snapshot).await.unwrap();
     assert_eq!(summarize(&other_stores), at_snapshot);
     assert!(changes.recv().await.unwrap().state_replaced);
@@ -385,14 +390,14 @@ async fn a_newer_snapshot_replaces_the_older_when_its_last_reader_is_gone() {
     apply(&mut machine, sample_log(9).split_off(6)).await.unwrap();
     machine.build_snapshot().await.unwrap();
     let path = old.snapshot.path().to_path_buf();
-    assert!(path.exists(), "it is still being read");
+    assert!(path.exists(), "the old snapshot is kept while it has a reader");
     drop(old);
     assert!(!path.exists());
     drop((machine, stores));
     // Opening removes an unfinished snapshot that a crash has left.
-    std::fs::create_dir(node.layout.snapshots().join("building.tmp")).unwrap();
+    std::fs::create_dir(node.layout.snapshots_dir().join("building.tmp")).unwrap();
     node.open().unwrap();
-    assert_eq!(std::fs::read_dir(node.layout.snapshots()).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(node.layout.snapshots_dir()).unwrap().count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -415,7 +420,7 @@ async fn p22_an_unknown_command_stops_the_node() {
     let unknown = [&encoded[..cut], &[0xa2, 0x38, 0x00]].concat();
     let entry = LogEntry::new_normal(log_id(1, 4), Command::from_bytes(unknown.into()));
     assert!(apply(&mut machine, vec![entry]).await.is_err());
-    let reason = stores.fatal.get().unwrap();
+    let reason = stores.fatal.first_reason().unwrap();
     assert!(reason.contains("does not know the command"), "{reason}");
 }
 
@@ -434,14 +439,18 @@ fn apply_then_panic(
 #[tokio::test(flavor = "multi_thread")]
 async fn p23_a_panic_that_the_model_does_not_catch_stops_the_node_and_leaves_the_disk_intact() {
     let node = Node::new();
-    let fatal = crate::fatal::Fatal::new(node.layout.reserve());
+    let fatal = crate::fatal::FatalFailures::new(node.layout.disk_reserve_file());
     let store =
         StateStore::open(node.layout.clone(), identity(), apply_then_panic, Arc::default(), fatal.clone())
             .unwrap();
     let mut machine = StateMachine::new(store);
     apply(&mut machine, sample_log(4)).await.unwrap();
     assert!(apply(&mut machine, sample_log(9).split_off(5)).await.is_err());
-    assert!(fatal.get().unwrap().contains("create_project at log entry 5"), "{:?}", fatal.get());
+    assert!(
+        fatal.first_reason().unwrap().contains("create_project at log entry 5"),
+        "{:?}",
+        fatal.first_reason()
+    );
     drop(machine);
 
     let stores = node.open().unwrap();
@@ -462,10 +471,10 @@ fn refuse_with_internal_error(
 }
 
 #[tokio::test]
-async fn p23_a_poisoned_command_is_refused_and_counted_and_the_next_goes_on() {
+async fn p23_a_poisoned_command_is_refused_and_counted_and_later_entries_are_applied() {
     let node = Node::new();
     let counters = Arc::<Counters>::default();
-    let fatal = crate::fatal::Fatal::new(node.layout.reserve());
+    let fatal = crate::fatal::FatalFailures::new(node.layout.disk_reserve_file());
     let store =
         StateStore::open(node.layout, identity(), refuse_with_internal_error, counters.clone(), fatal)
             .unwrap();
@@ -475,5 +484,5 @@ async fn p23_a_poisoned_command_is_refused_and_counted_and_the_next_goes_on() {
     assert_eq!(refusal.code, model::Code::InternalError);
     assert_eq!(Counters::read(&counters.apply_panics), 3);
     assert_eq!(store.image().applied, Some(log_id(1, 3)));
-    assert!(store.fatal().get().is_none());
+    assert!(store.fatal().first_reason().is_none());
 }

@@ -41,7 +41,7 @@ pub(crate) struct Node {
     connections: Connections,
 }
 
-/// A node's accepted connections: cut when it is stopped, as if its process had exited.
+/// A node's accepted connections. They are closed when it is stopped, as if its process had exited.
 type Connections = Arc<Mutex<Vec<std::net::TcpStream>>>;
 
 /// Connects to peers over plain TCP, and counts each attempt in `dials`.
@@ -65,7 +65,7 @@ pub(crate) fn refusing_port() -> (TcpSocket, String) {
 }
 
 impl Node {
-    /// Starts node `id`; the first founds the cluster, the others wait to be added.
+    /// Starts node `id`; node 1 creates the cluster, the others wait to be added.
     pub(crate) async fn start(id: u64) -> Self {
         Self::start_with(id, RaftTimings::slow()).await
     }
@@ -173,7 +173,7 @@ fn init_cluster() -> model::Command {
 }
 
 /// An entry that creates the project `p{n}`.
-pub(crate) fn project(n: usize) -> model::Entry {
+pub(crate) fn create_project_entry(n: usize) -> model::Entry {
     let create = model::command::CreateProject {
         name: format!("p{n}").parse().unwrap(),
         path: "/tmp".into(),
@@ -190,7 +190,7 @@ pub(crate) fn project(n: usize) -> model::Entry {
 pub(crate) async fn propose(handle: &Handle, numbers: std::ops::Range<usize>) -> u64 {
     let mut last = 0;
     for n in numbers {
-        let applied = handle.propose(project(n)).await.unwrap();
+        let applied = handle.propose(create_project_entry(n)).await.unwrap();
         assert!(applied.reply.rejected().is_none(), "{:?}", applied.reply);
         last = applied.index;
     }
@@ -199,7 +199,7 @@ pub(crate) async fn propose(handle: &Handle, numbers: std::ops::Range<usize>) ->
 
 /// Waits until `node` has applied `index`.
 pub(crate) async fn wait_until_applied(node: &Node, index: u64) {
-    let mut applied = node.handle().applied();
+    let mut applied = node.handle().subscribe_to_applied_index();
     let waited = tokio::time::timeout(TIMEOUT, applied.wait_for(|applied| *applied >= index)).await;
     waited.expect("the node catches up").unwrap();
 }
@@ -209,7 +209,7 @@ pub(crate) async fn assert_same_state(a: &Node, b: &Node, index: u64) {
     wait_until_applied(a, index).await;
     wait_until_applied(b, index).await;
     // On a busy machine, an election may append another entry, so wait until both nodes are at the same index.
-    let equally_far = async {
+    let at_same_index = async {
         loop {
             let ((index_a, digest_a), (index_b, digest_b)) = (a.handle().digest(), b.handle().digest());
             if index_a == index_b {
@@ -218,7 +218,8 @@ pub(crate) async fn assert_same_state(a: &Node, b: &Node, index: u64) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let (digest_a, digest_b) = tokio::time::timeout(TIMEOUT, equally_far).await.expect("equal positions");
+    let (digest_a, digest_b) =
+        tokio::time::timeout(TIMEOUT, at_same_index).await.expect("both nodes reach the same index");
     assert_eq!(digest_a, digest_b);
     assert_eq!(a.handle().events_after(None, 1000).unwrap(), b.handle().events_after(None, 1000).unwrap());
 }
@@ -247,7 +248,7 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
     leader.set_voters(&seen, [1, 2, 3].map(NodeId)).await.unwrap();
     assert_eq!(leader.membership().voters().count(), 3);
     // Two of three nodes are enough to commit, so on a busy machine the third may have applied nothing yet.
-    let last = *leader.applied().borrow();
+    let last = *leader.subscribe_to_applied_index().borrow();
     for node in nodes.values() {
         wait_until_applied(node, last).await;
     }
@@ -255,7 +256,7 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_voters_agree_and_survive_their_leader() {
+async fn three_voters_agree_and_survive_the_loss_of_their_leader() {
     let mut nodes = cluster().await;
     let last = propose(nodes[&1].handle(), 10..60).await;
     assert_same_state(&nodes[&1], &nodes[&2], last).await;
@@ -267,7 +268,7 @@ async fn three_voters_agree_and_survive_their_leader() {
         let other = |id: NodeId| id != NodeId(1);
         leadership.wait_for(|now| now.leader.is_some_and(other)).await.unwrap().leader.unwrap()
     });
-    let new_leader = election.await.expect("another leads");
+    let new_leader = election.await.expect("another node becomes the leader");
     let last = propose(nodes[&new_leader.0].handle(), 60..70).await;
     assert_same_state(&nodes[&2], &nodes[&3], last).await;
     nodes[&new_leader.0].handle().linearize().await.unwrap();
@@ -276,9 +277,9 @@ async fn three_voters_agree_and_survive_their_leader() {
     let dials = nodes[&new_leader.0].dials.clone();
     let (before, began) = (dials.load(Ordering::Relaxed), Instant::now());
     propose(nodes[&new_leader.0].handle(), 70..200).await;
-    let (more, took) = (dials.load(Ordering::Relaxed) - before, began.elapsed());
+    let (attempts, took) = (dials.load(Ordering::Relaxed) - before, began.elapsed());
     let bound = 100 + DIALS_PER_SECOND_MAX * usize::try_from(took.as_secs()).unwrap();
-    assert!(more < bound, "{more} connection attempts in {took:?}");
+    assert!(attempts < bound, "{attempts} connection attempts in {took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -286,12 +287,12 @@ async fn a_leader_with_a_stuck_disk_still_commits_through_its_followers() {
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
     // Until this is dropped, nothing in the leader's directory can be synced to disk.
-    let stuck = StuckDisk::below(nodes[&1].data_dir());
+    let stuck = StuckDisk::covering(nodes[&1].data_dir());
     // Each proposal commits although the leader has not synced it to its own disk.
     propose(leader, 10..30).await;
     leader.linearize().await.unwrap();
     let last = propose(nodes[&2].handle(), 30..40).await;
-    assert!(leader.leadership().borrow().is_leader, "it leads all the while");
+    assert!(leader.leadership().borrow().is_leader, "node 1 is still the leader");
     drop(stuck);
     assert_same_state(&nodes[&1], &nodes[&3], last).await;
 }
@@ -310,12 +311,12 @@ async fn a_new_node_catches_up_by_snapshot_and_keeps_it_after_a_restart() {
     purged.metrics(|metrics| metrics.purged.is_some_and(|id| id.index() >= last), "purged").await.unwrap();
 
     let mut second = Node::start(2).await;
-    let mut changes = second.handle().changes();
+    let mut changes = second.handle().subscribe_to_changes();
     let seen = leader.membership();
     leader.add_learner(&seen, NodeId(2), second.address.to_string()).await.unwrap();
     let last = propose(leader, 50..60).await;
     assert_same_state(&first, &second, last).await;
-    assert!(changes.recv().await.unwrap().state_replaced, "it began with a snapshot");
+    assert!(changes.recv().await.unwrap().state_replaced, "the new node's first change is a snapshot");
 
     let digest = second.handle().digest();
     second.stop().await;

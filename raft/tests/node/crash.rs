@@ -23,7 +23,7 @@ async fn proposes_until_it_dies() {
     let Some(dir) = std::env::var_os(DIR) else { return };
     let (handle, _server) = open(Path::new(&dir)).await.unwrap();
     let first = project_names(&handle).len();
-    let fatal = handle.fatal();
+    let fatal = handle.wait_for_fatal_error();
     let proposing = async {
         for n in first.. {
             let mut entry = create_project(&format!("p{n}"));
@@ -72,7 +72,7 @@ async fn everything_acknowledged_survives_sigkill() {
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let mut read = Vec::new();
         while lines_after_word(&read, "acked").len() < 40 * round {
-            read.push(lines.next().expect("the child goes on"));
+            read.push(lines.next().expect("the child keeps printing"));
         }
         child.kill().unwrap();
         read.extend(lines);
@@ -84,7 +84,7 @@ async fn everything_acknowledged_survives_sigkill() {
             assert!(has_project(&handle, name), "{name} was acknowledged in round {round} or before");
         }
         let names = project_names(&handle).len();
-        assert!(names <= acknowledged.len() + round, "at most one unacknowledged proposal a round");
+        assert!(names <= acknowledged.len() + round, "at most one unacknowledged proposal per round");
         assert_eq!(handle.digest().1, handle.read(stratavore_model::State::recomputed_digest));
         drop(server);
         handle.shutdown().await;

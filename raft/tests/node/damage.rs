@@ -53,7 +53,7 @@ impl Stopped {
 
 async fn recover(dir: &Path) -> Recovered {
     let params = RecoverParams { node_id: NODE, cluster_id: cluster_id(), nonce: [9; 16], at: now() };
-    stratavore_raft::recover_accept_loss(dir, params).await.unwrap()
+    stratavore_raft::recover_accepting_data_loss(dir, params).await.unwrap()
 }
 
 /// Opens a recovered node, and checks that it has incarnation `n` and accepts proposals.
@@ -87,8 +87,8 @@ async fn p19_a_partial_last_record_is_treated_as_a_crash() {
         let (handle, server) = open(&copy).await.unwrap();
         let names = project_names(&handle);
         let expected: Vec<String> = (0..names.len()).map(|n| format!("p{n}")).collect();
-        assert_eq!(names, expected, "a prefix, without a hole");
-        assert!(names.len() >= 5, "what the mark covers is there");
+        assert_eq!(names, expected, "the remaining projects are the first ones, without a gap");
+        assert!(names.len() >= 5, "the projects up to the mark are present");
         propose_ok(&handle, create_project("afterwards")).await;
         seen.push(names.len());
         drop(server);
@@ -96,12 +96,12 @@ async fn p19_a_partial_last_record_is_treated_as_a_crash() {
     }
     assert!(
         seen.contains(&5) && seen.contains(&9),
-        "the cuts reached from the last entry to the first: {seen:?}"
+        "the truncations range from losing one project to losing five: {seen:?}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_a_cut_that_loses_acknowledged_entries_is_below_the_mark() {
+async fn p19_a_log_that_lost_acknowledged_entries_is_refused_as_below_the_mark() {
     let stopped = Stopped::new().await;
     let copy = stopped.fresh_copy();
     directory::restore("raft-log", &stopped.before(), &copy);
@@ -114,12 +114,12 @@ async fn p19_a_cut_that_loses_acknowledged_entries_is_below_the_mark() {
     }
     let recovered = recover(&copy).await;
     assert_eq!(recovered.incarnation, 2);
-    assert!(!recovered.dropped.is_empty());
+    assert!(!recovered.losses.is_empty());
     assert_works_in_incarnation(&copy, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_a_flipped_bit_anywhere_in_the_log_never_loses_silently() {
+async fn p19_a_flipped_bit_anywhere_in_the_log_is_detected() {
     let stopped = Stopped::new().await;
     let length = fs::metadata(directory::wal(&stopped.node())).unwrap().len();
     let length = usize::try_from(length).unwrap();
@@ -140,7 +140,7 @@ async fn p19_a_flipped_bit_anywhere_in_the_log_never_loses_silently() {
             Ok((handle, _)) => panic!("byte {byte}: opened with {} projects", project_names(&handle).len()),
         }
     }
-    assert!(corrupt > 20, "{corrupt} of 40 flips were called damage");
+    assert!(corrupt > 20, "only {corrupt} of 40 flips were reported as corruption");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -177,7 +177,7 @@ async fn a_damaged_or_missing_state_database_is_rebuilt_from_the_log() {
         damage(&copy);
         assert!(matches!(open(&copy).await, Err(OpenError::Corrupt { .. })));
         let recovered = recover(&copy).await;
-        assert_eq!(recovered.dropped.len(), 1, "{:?}", recovered.dropped);
+        assert_eq!(recovered.losses.len(), 1, "{:?}", recovered.losses);
         let (handle, server) = open(&copy).await.unwrap();
         assert_eq!(project_names(&handle).len(), 10);
         drop(server);

@@ -25,7 +25,7 @@ fn run_child(dir: &Path, shell: &str) -> Vec<String> {
 
 async fn assert_acknowledged_projects_exist(dir: &Path, lines: &[String]) {
     let acknowledged = lines_after_word(lines, "acked");
-    assert!(!acknowledged.is_empty(), "it worked for a while: {lines:?}");
+    assert!(!acknowledged.is_empty(), "the child acknowledged no project: {lines:?}");
     let (handle, server) = open(dir).await.unwrap();
     for name in acknowledged {
         assert!(has_project(&handle, name), "{name} was acknowledged");
@@ -36,7 +36,7 @@ async fn assert_acknowledged_projects_exist(dir: &Path, lines: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_write_ends_the_node() {
+async fn a_failed_write_stops_the_node() {
     let dir = tempfile::tempdir().unwrap();
     cluster::create_and_open(dir.path()).await.shutdown().await;
     // `ulimit -f` counts 512-byte blocks. SIGXFSZ is ignored, so that a write beyond the limit fails instead of killing the process.
@@ -49,7 +49,7 @@ async fn a_failed_write_ends_the_node() {
 struct Mount(PathBuf);
 
 impl Mount {
-    /// `None` where this user may not mount.
+    /// Returns `None` if this user may not mount.
     fn new(path: &Path) -> Option<Self> {
         fs::create_dir(path).unwrap();
         let options = ["-t", "tmpfs", "-o", "size=64m", "stratavore-test"];
@@ -84,7 +84,7 @@ async fn p26_the_reserve_is_freed_on_a_full_disk_and_the_node_starts_again() {
     assert!(handle.metrics().reserve_present);
     fill(&mount.0.join("filler"));
     let mut acknowledged = vec!["before".to_owned()];
-    let fatal = handle.fatal();
+    let fatal = handle.wait_for_fatal_error();
     let proposing = async {
         for n in 0.. {
             let mut entry = create_project(&format!("p{n}"));
@@ -100,10 +100,10 @@ async fn p26_the_reserve_is_freed_on_a_full_disk_and_the_node_starts_again() {
         std::future::pending::<()>().await;
     };
     let reason = tokio::select! {
-        () = proposing => unreachable!("it waits for the failure"),
+        () = proposing => unreachable!("`proposing` never completes"),
         reason = fatal => reason,
     };
-    assert!(reason.contains("No space left") && reason.contains("reserve file was freed"), "{reason}");
+    assert!(reason.contains("No space left") && reason.contains("reserve file was deleted"), "{reason}");
     assert!(!node.join("reserve").exists());
     handle.shutdown().await;
 

@@ -19,7 +19,7 @@ async fn propose_ok(handle: &Handle, entry: Entry) -> Reply {
     let applied = handle.propose(entry).await.unwrap();
     assert!(applied.reply.rejected().is_none(), "{:?}", applied.reply);
     // Events are read from the database, which is written after the reply is sent.
-    handle.applied().wait_for(|index| *index >= applied.index).await.unwrap();
+    handle.subscribe_to_applied_index().wait_for(|index| *index >= applied.index).await.unwrap();
     applied.reply
 }
 

@@ -60,7 +60,10 @@ async fn everything_acknowledged_is_there_after_a_restart() {
     assert_eq!(before, after);
     // A restarted leader must take a new term, which invalidates the pending decisions of the old process (rule P7 in docs/protocol.md).
     assert!(handle.metrics().term > term);
-    assert!(*handle.applied().borrow() > index, "the new leader's first entry was applied");
+    assert!(
+        *handle.subscribe_to_applied_index().borrow() > index,
+        "the new leader's first entry was applied"
+    );
     drop(server);
     handle.shutdown().await;
 }
@@ -105,7 +108,7 @@ async fn p19_concurrent_proposals_share_syncs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_see_what_a_batch_touched() {
+async fn subscribers_see_what_a_batch_changed() {
     let dir = tempfile::tempdir().unwrap();
     let handle = create_and_open(dir.path()).await;
     let leadership = *handle.leadership().borrow();
@@ -113,7 +116,7 @@ async fn watchers_see_what_a_batch_touched() {
     assert_eq!(handle.metrics().role, Role::Leader);
     propose_ok(&handle, create_project("p0")).await;
 
-    let mut changes = handle.changes();
+    let mut changes = handle.subscribe_to_changes();
     let runner = RunnerId::from_random([7; 10]);
     let applied = handle.propose(launch(runner)).await.unwrap();
     let batch = loop {
@@ -125,7 +128,7 @@ async fn watchers_see_what_a_batch_touched() {
     assert_eq!(batch.runners, [runner]);
     assert!(!batch.state_replaced);
     assert!(batch.events.iter().all(|event| event.id.index == applied.index));
-    assert!(*handle.applied().borrow() >= applied.index);
+    assert!(*handle.subscribe_to_applied_index().borrow() >= applied.index);
     assert!(handle.linearize().await.unwrap() >= applied.index);
 
     // Paging: each page continues after the last; nothing is missing or duplicated.
@@ -202,7 +205,7 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_trimmed_events_are_gone_and_a_late_reader_is_told() {
+async fn p16_trimmed_events_are_gone_and_reading_them_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let handle = create_and_open(dir.path()).await;
     propose_ok(&handle, create_project("p0")).await;
@@ -222,16 +225,19 @@ async fn p16_trimmed_events_are_gone_and_a_late_reader_is_told() {
         Err(EventError::Trimmed { oldest: reported }) => assert_eq!(reported, oldest),
         other => panic!("{other:?}"),
     }
-    let cut = handle.events_trimmed_upto().unwrap().unwrap();
-    assert_eq!(handle.events_after(Some(cut), 1).unwrap()[0].id, oldest);
-    for (upto, newest) in
-        [(cut, Some(cut)), (oldest.previous(), Some(cut)), (oldest, Some(oldest)), (first, None)]
-    {
+    let last_trimmed = handle.events_trimmed_upto().unwrap().unwrap();
+    assert_eq!(handle.events_after(Some(last_trimmed), 1).unwrap()[0].id, oldest);
+    for (upto, newest) in [
+        (last_trimmed, Some(last_trimmed)),
+        (oldest.previous(), Some(last_trimmed)),
+        (oldest, Some(oldest)),
+        (first, None),
+    ] {
         assert_eq!(handle.newest_event_upto(upto).unwrap(), newest, "up to {upto}");
     }
     let left = all_events(&handle);
     assert!(left.len() < count - 1000 && left[0] == oldest, "{} of {count} left", left.len());
-    assert!(handle.runner_events(runner, 10).unwrap().is_empty(), "its index went with it");
+    assert!(handle.runner_events(runner, 10).unwrap().is_empty(), "the runner's event index was trimmed too");
     handle.shutdown().await;
     let (handle, _server) = open(dir.path()).await.unwrap();
     assert_eq!(all_events(&handle), left);
@@ -253,7 +259,9 @@ async fn p22_a_program_older_than_the_cluster_version_refuses_to_open() {
     let dir = tempfile::tempdir().unwrap();
     let newer = stratavore_model::NEWEST_CLUSTER_VERSION + 1;
     let mut params = cluster::bootstrap_params();
-    let Command::InitCluster(init) = &mut params.first.command else { panic!("not the first entry") };
+    let Command::InitCluster(init) = &mut params.first.command else {
+        panic!("the first entry is not InitCluster")
+    };
     (init.version, init.node_max_version) = (newer, newer);
     stratavore_raft::bootstrap(dir.path(), params).await.unwrap();
     let refused = open(dir.path()).await.unwrap_err();

@@ -1,6 +1,8 @@
-//! The client side of the Agent Client Protocol (ACP), with which Stratavore runs an ACP agent as a chat. The client offers the
-//! agent no access to files or terminals, because the agent runs on the same host and has its own. ACP agents keep no transcript
-//! that Stratavore can read, so the client records one.
+//! The client side of the Agent Client Protocol (ACP), a JSON-RPC protocol for driving coding agents. In this file, "agent"
+//! always means such a coding agent. The client does no I/O: its methods return [`Effect`]s, which the caller carries out.
+//!
+//! The client does not offer ACP's file and terminal services, because the agent runs on the same host and can reach files and
+//! run commands directly. ACP agents keep no transcript that Stratavore can read, so the client records a transcript itself.
 
 use std::collections::BTreeMap;
 
@@ -12,41 +14,47 @@ use agent_client_protocol_schema::v1::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::TRANSCRIPT;
+use super::TRANSCRIPT_PATH;
 use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
 use crate::questions;
-use crate::readable::{self, LenientJson, TranscriptEntry};
+use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 
-pub(super) const PROMPT: &str = "session/prompt";
+pub(super) const PROMPT_METHOD: &str = "session/prompt";
+/// ACP's error code for an agent that has no credentials for its model provider.
 const AUTHENTICATION_REQUIRED: i64 = -32000;
 /// The agent's text is buffered up to this size before it is shown and recorded.
 const BUFFERED_TEXT_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct Client {
-    /// Stratavore's id of the session.
+    /// Stratavore's id of the session, which is a conversation together with its files. What ACP calls a session, as in
+    /// `session/new`, is only the conversation.
     session: String,
     cwd: String,
     /// The agent's id of the conversation.
-    pub(super) id: Option<String>,
-    /// The agent may be asked to load the conversation `id`.
-    pub(super) may_load: bool,
-    /// The conversation has been created or loaded. Updates before that only replay what the transcript already has.
-    pub(super) open: bool,
+    pub(super) conversation_id: Option<String>,
+    /// Whether the client is allowed to ask the agent to load the conversation `conversation_id`. It is not if this session is a
+    /// copy of another, because its messages would then be added to the original's conversation.
+    pub(super) can_load_conversation: bool,
+    /// Whether the conversation has been created or loaded. Until then, the agent's updates are ignored, because they only
+    /// replay what the transcript already has.
+    pub(super) is_conversation_open: bool,
     /// Text from the agent that is neither shown nor recorded yet.
     buffered_text: String,
-    /// The descriptions of tool calls that are announced but not shown yet, by id. Their input comes in a later update.
+    /// The descriptions of tool calls that the agent has announced but not started, by call id. They are not shown yet, because
+    /// a call's input can arrive in a later update.
     announced_calls: BTreeMap<String, String>,
-    /// The ids of the unanswered permission requests.
+    /// The JSON-RPC ids of the agent's permission requests that the user has not answered yet.
     open_requests: Vec<Value>,
 }
 
+/// The effect that appends `line` to the transcript.
 pub(super) fn record(line: Value) -> Effect {
-    Effect::Record(TRANSCRIPT, line)
+    Effect::AppendToTranscript(TRANSCRIPT_PATH, line)
 }
 
 /// The effects that record an entry in the transcript and show it.
-pub(super) fn say(role: &str, text: &str) -> Vec<Effect> {
+pub(super) fn record_and_show(role: &str, text: &str) -> Vec<Effect> {
     let entry = TranscriptEntry::new(role, text);
     if entry.text.is_empty() {
         Vec::new()
@@ -55,16 +63,16 @@ pub(super) fn say(role: &str, text: &str) -> Vec<Effect> {
     }
 }
 
-fn describe(call: &Value) -> Option<String> {
+fn describe_tool_call(call: &Value) -> Option<String> {
     call["rawInput"]["command"]
         .as_str()
         .map(|command| format!("Shell: {command}"))
-        .or_else(|| call["title"].name())
+        .or_else(|| call["title"].as_identifier())
 }
 
-/// Converts a permission request to a question for the inbox, the cluster's list of open questions. ACP has no tool names, so the
-/// tool's kind is used.
-fn for_inbox(params: &Value) -> questions::Question {
+/// Converts a permission request to a question for the inbox, the cluster's list of questions that wait for a person. A
+/// question names a tool, but ACP has no tool names. Shell commands get the name `Bash`, and other calls get their ACP `kind`.
+fn to_inbox_question(params: &Value) -> questions::Question {
     let call = &params["toolCall"];
     let mut input = Value::Object(call["rawInput"].as_object().cloned().unwrap_or_default());
     let is_shell = input["command"].is_string();
@@ -81,66 +89,79 @@ fn for_inbox(params: &Value) -> questions::Question {
 
 impl Client {
     pub(super) fn new(session: String, cwd: String, id: Option<String>) -> Client {
-        Client { session, cwd, id, ..Client::default() }
+        Client { session, cwd, conversation_id: id, ..Client::default() }
     }
 
-    fn flush(&mut self) -> Vec<Effect> {
-        say("agent", &std::mem::take(&mut self.buffered_text))
+    fn flush_text(&mut self) -> Vec<Effect> {
+        record_and_show("agent", &std::mem::take(&mut self.buffered_text))
     }
 
     fn start_new_conversation(&mut self) -> Vec<Effect> {
-        let lost =
-            "This agent cannot load the earlier conversation here, so it begins anew, with the same files.";
-        let mut effects = self.id.take().map(|_| say("note", lost)).unwrap_or_default();
-        effects.push(Effect::call("session/new", &json!(NewSessionRequest::new(&self.cwd))));
+        let notice = "This agent cannot load the earlier conversation here, so the conversation begins anew, with the same files.";
+        let mut effects =
+            self.conversation_id.take().map(|_| record_and_show("note", notice)).unwrap_or_default();
+        effects.push(Effect::rpc_request("session/new", &json!(NewSessionRequest::new(&self.cwd))));
         effects
     }
 
     fn on_response(&mut self, line: &Value) -> Vec<Effect> {
         let result = &line["result"];
-        let no_login = line["error"]["code"] == AUTHENTICATION_REQUIRED;
-        let next = if no_login { ". Give all hosts a login with `stratavore secrets set NAME`." } else { "" };
-        let error = line["error"]["message"].as_str().map(|message| format!("{message}{next}"));
+        let lacks_credentials = line["error"]["code"] == AUTHENTICATION_REQUIRED;
+        let advice = if lacks_credentials {
+            ". To give all hosts the credentials, run `stratavore secrets set NAME`."
+        } else {
+            ""
+        };
+        let error = line["error"]["message"].as_str().map(|message| format!("{message}{advice}"));
+        // The client uses the method's name as the JSON-RPC id of each request.
         match (line["id"].text(), error) {
             ("initialize", None) if result["protocolVersion"] != 1 => {
                 vec![Effect::Abort(
                     "The agent does not speak version 1 of ACP. Run it with `--agent command`.".into(),
                 )]
             }
-            ("initialize", None) => match &self.id {
-                Some(id) if self.may_load && result["agentCapabilities"]["loadSession"] == true => {
-                    vec![Effect::call("session/load", &json!(LoadSessionRequest::new(id.clone(), &self.cwd)))]
+            ("initialize", None) => match &self.conversation_id {
+                Some(id)
+                    if self.can_load_conversation && result["agentCapabilities"]["loadSession"] == true =>
+                {
+                    vec![Effect::rpc_request(
+                        "session/load",
+                        &json!(LoadSessionRequest::new(id.clone(), &self.cwd)),
+                    )]
                 }
                 _ => self.start_new_conversation(),
             },
-            ("session/load", Some(_)) if !no_login => self.start_new_conversation(),
+            ("session/load", Some(_)) if !lacks_credentials => self.start_new_conversation(),
             ("session/new" | "session/load", None) => {
-                let id = self.id.get_or_insert_with(|| result["sessionId"].text().to_owned()).clone();
-                let option =
+                let id =
+                    self.conversation_id.get_or_insert_with(|| result["sessionId"].text().to_owned()).clone();
+                let model_option =
                     result["configOptions"].list().iter().find(|option| option["category"] == "model");
-                let model = option
+                let model = model_option
                     .map_or_else(|| &result["models"]["currentModelId"], |option| &option["currentValue"]);
-                self.open = true;
+                self.is_conversation_open = true;
                 let line = json!({"type": "session", "id": id, "session": self.session, "model": model});
+                // `Ready` says that the agent can take the next message. It holds the error of the last turn, if there was one.
                 vec![record(line), Effect::SetConversationId(id), Effect::Ready(None)]
             }
-            (PROMPT, error) => self.end_turn(result, error),
-            (_, Some(error)) if !self.open => {
+            (PROMPT_METHOD, error) => self.end_turn(result, error),
+            (_, Some(error)) if !self.is_conversation_open => {
                 vec![Effect::Abort(format!("The agent cannot open a conversation: {error}"))]
             }
             _ => Vec::new(),
         }
     }
 
+    /// Ends the turn, which is the agent's work on one user message. Unanswered permission requests are withdrawn.
     fn end_turn(&mut self, result: &Value, error: Option<String>) -> Vec<Effect> {
-        let mut effects = self.flush();
+        let mut effects = self.flush_text();
         self.announced_calls.clear();
         effects.extend(self.open_requests.drain(..).map(Effect::Withdraw));
         if let Ok(usage) = Usage::deserialize(&result["usage"]) {
-            let cache =
+            let cache_tokens =
                 usage.cached_read_tokens.unwrap_or(0).saturating_add(usage.cached_write_tokens.unwrap_or(0));
             effects.push(record(
-                json!({"type": "usage", "tokens": [usage.input_tokens, usage.output_tokens, cache]}),
+                json!({"type": "usage", "tokens": [usage.input_tokens, usage.output_tokens, cache_tokens]}),
             ));
         }
         let early_stop =
@@ -155,26 +176,29 @@ impl Client {
         if kind == "agent_message_chunk" {
             self.buffered_text.push_str(update["content"]["text"].text());
             return if self.buffered_text.len() > BUFFERED_TEXT_BYTES_MAX {
-                self.flush()
+                self.flush_text()
             } else {
                 Vec::new()
             };
         } else if !kind.starts_with("tool_call") {
             return Vec::new();
         }
-        let (mut effects, id, status) = (self.flush(), update["toolCallId"].text(), update["status"].text());
-        if let Some(earlier) =
+        let (mut effects, id, status) =
+            (self.flush_text(), update["toolCallId"].text(), update["status"].text());
+        // A `tool_call` update announces a call, and `tool_call_update`s follow. The call is shown once, when it is no longer
+        // pending. This branch is skipped for a call that has already been shown.
+        if let Some(earlier_description) =
             self.announced_calls.remove(id).or_else(|| (kind == "tool_call").then(String::new))
         {
-            let call = describe(update).unwrap_or(earlier);
+            let description = describe_tool_call(update).unwrap_or(earlier_description);
             if matches!(status, "" | "pending") {
-                self.announced_calls.insert(id.to_owned(), call);
+                self.announced_calls.insert(id.to_owned(), description);
             } else {
-                effects.extend(say("tool", &call));
+                effects.extend(record_and_show("tool", &description));
             }
         }
         if matches!(status, "completed" | "failed") {
-            effects.extend(say("result", &update["content"].content_text()));
+            effects.extend(record_and_show("result", &update["content"].content_text()));
         }
         effects
     }
@@ -182,36 +206,44 @@ impl Client {
 
 impl Dialogue for Client {
     fn begin(&mut self) -> Vec<Effect> {
-        vec![Effect::call("initialize", &json!(InitializeRequest::new(ProtocolVersion::V1)))]
+        vec![Effect::rpc_request("initialize", &json!(InitializeRequest::new(ProtocolVersion::V1)))]
     }
 
     fn send_message(&mut self, message: &str) -> Vec<Effect> {
-        let request = PromptRequest::new(self.id.clone().unwrap_or_default(), vec![message.into()]);
-        vec![record(json!({"type": "person", "text": message})), Effect::call(PROMPT, &json!(request))]
+        let request =
+            PromptRequest::new(self.conversation_id.clone().unwrap_or_default(), vec![message.into()]);
+        vec![
+            record(json!({"type": "person", "text": message})),
+            Effect::rpc_request(PROMPT_METHOD, &json!(request)),
+        ]
     }
 
     fn interrupt(&mut self) -> Vec<Effect> {
-        let cancel = json!({"jsonrpc": "2.0", "method": "session/cancel", "params": {"sessionId": self.id}});
+        let cancel = json!({"jsonrpc": "2.0", "method": "session/cancel", "params": {"sessionId": self.conversation_id}});
         let cancelled = json!(RequestPermissionResponse::new(RequestPermissionOutcome::Cancelled));
-        let closed = self
+        let cancellations = self
             .open_requests
             .drain(..)
-            .flat_map(|id| [Effect::reply(&json!({"id": id}), &cancelled), Effect::Withdraw(id)]);
-        std::iter::once(Effect::send(&cancel)).chain(closed).collect()
+            .flat_map(|id| [Effect::rpc_reply(&json!({"id": id}), &cancelled), Effect::Withdraw(id)]);
+        std::iter::once(Effect::send(&cancel)).chain(cancellations).collect()
     }
 
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {
+        // `line` is a JSON-RPC message that the agent has printed. A message without a method is a response.
         match (line["method"].as_str(), line.get("id")) {
             (None, _) => self.on_response(line),
-            (Some("session/update"), _) if self.open => self.on_update(&line["params"]["update"]),
+            (Some("session/update"), _) if self.is_conversation_open => {
+                self.on_update(&line["params"]["update"])
+            }
             (Some("session/request_permission"), Some(id)) => {
                 let call = &line["params"]["toolCall"];
-                let text =
-                    describe(call).or_else(|| self.announced_calls.get(call["toolCallId"].text()).cloned());
-                let text = text.unwrap_or_else(|| readable::describe_call("a tool", call));
-                let parts = vec![Part::permission(&text, for_inbox(&line["params"]))];
+                let text = describe_tool_call(call)
+                    .or_else(|| self.announced_calls.get(call["toolCallId"].text()).cloned());
+                let text = text.unwrap_or_else(|| transcript_text::describe_call("a tool", call));
+                // A question for the user can have several parts. A permission request has one.
+                let parts = vec![Part::permission(&text, to_inbox_question(&line["params"]))];
                 self.open_requests.push(id.clone());
-                self.flush()
+                self.flush_text()
                     .into_iter()
                     .chain([Effect::Ask(Question { id: id.clone(), request: line.clone(), parts })])
                     .collect()
@@ -223,25 +255,26 @@ impl Dialogue for Client {
 
     fn answer(&mut self, request: &Value, answers: &[String]) -> Vec<Effect> {
         use PermissionOptionKind::{AllowAlways, AllowOnce, RejectOnce};
-        let wanted: &[_] = match PermissionAnswer::of(answers) {
-            PermissionAnswer::Once => &[AllowOnce],
-            PermissionAnswer::Always => &[AllowAlways, AllowOnce],
-            PermissionAnswer::No => &[RejectOnce],
+        let preferred_kinds: &[_] = match PermissionAnswer::parse(answers) {
+            PermissionAnswer::AllowOnce => &[AllowOnce],
+            PermissionAnswer::AllowAlways => &[AllowAlways, AllowOnce],
+            PermissionAnswer::Deny => &[RejectOnce],
         };
         let options = || request["params"]["options"].list().iter().flat_map(PermissionOption::deserialize);
-        let outcome = match wanted.iter().find_map(|kind| options().find(|option| option.kind == *kind)) {
-            Some(option) => {
-                RequestPermissionOutcome::Selected(SelectedPermissionOutcome::new(option.option_id))
-            }
-            None => RequestPermissionOutcome::Cancelled,
-        };
+        let outcome =
+            match preferred_kinds.iter().find_map(|kind| options().find(|option| option.kind == *kind)) {
+                Some(option) => {
+                    RequestPermissionOutcome::Selected(SelectedPermissionOutcome::new(option.option_id))
+                }
+                None => RequestPermissionOutcome::Cancelled,
+            };
         self.open_requests.retain(|id| *id != request["id"]);
-        vec![Effect::reply(request, &json!(RequestPermissionResponse::new(outcome)))]
+        vec![Effect::rpc_reply(request, &json!(RequestPermissionResponse::new(outcome)))]
     }
 
-    /// Shows the complete paragraphs of a long response before the response has ended.
+    /// Called periodically during a turn. Shows the complete paragraphs of the agent's text without waiting for the rest.
     fn tick(&mut self) -> Vec<Effect> {
         let complete_length = self.buffered_text.rfind("\n\n").unwrap_or(0);
-        say("agent", self.buffered_text.drain(..complete_length).as_str())
+        record_and_show("agent", self.buffered_text.drain(..complete_length).as_str())
     }
 }

@@ -1,5 +1,7 @@
-//! The adapter for any agent that speaks the Agent Client Protocol (ACP). The protocol defines no transcript, so Stratavore writes
-//! one in its own format.
+//! The adapter that starts a coding agent that speaks the Agent Client Protocol (ACP), and reads its transcript (the record of
+//! the conversation). ACP defines no transcript, so Stratavore writes one in its own format.
+//!
+//! A *session* is a conversation that Stratavore manages, together with its files.
 
 mod client;
 mod opencode;
@@ -7,13 +9,14 @@ mod opencode;
 use serde_json::Value;
 
 use crate::adapter::{Adapter, Host, Launch, Properties};
-use crate::readable::{LenientJson, TranscriptEntry};
 use crate::reader::Thread;
+use crate::transcript_text::{LenientJson, TranscriptEntry};
 use crate::{Mode, Result, Start, command, files};
 use client::Client;
 
-/// The transcript's path in the session's directory for the agent. docs/agents.md describes its lines.
-const TRANSCRIPT: &str = "acp/conversation.jsonl";
+/// The transcript's path, relative to the directory that a session provides for its coding agent (`Start::dir`). docs/agents.md
+/// describes the format of the lines.
+const TRANSCRIPT_PATH: &str = "acp/conversation.jsonl";
 
 pub(crate) struct Acp;
 
@@ -21,7 +24,9 @@ impl Adapter for Acp {
     fn properties(&self) -> Properties {
         Properties {
             name: "acp",
+            // The command line to use if the user gives none.
             command: &["opencode", "acp"],
+            // The directory that holds the transcript.
             transcripts: Some("acp"),
             ..Properties::default()
         }
@@ -29,48 +34,66 @@ impl Adapter for Acp {
 
     fn recognises(&self, command: &[String]) -> bool {
         let Some((program, arguments)) = command.split_first() else { return false };
-        let (program, has) = (files::base_name(program), |word| arguments.iter().any(|other| other == word));
-        // The argument `acp` counts only for known programs, because `mkdir acp` is not an agent.
-        let known = ["opencode", "goose", "agy", "kiro-cli", "cursor-agent"].contains(&program);
+        let program = files::base_name(program);
+        let has_argument = |word| arguments.iter().any(|argument| argument == word);
+        // The argument `acp` counts only for known programs, because `mkdir acp` does not start a coding agent. It also does not
+        // count next to `run`, which is a different subcommand.
+        let is_known_program = ["opencode", "goose", "agy", "kiro-cli", "cursor-agent"].contains(&program);
         program.ends_with("-acp")
-            || has("--acp")
-            || has("--experimental-acp")
-            || (known && has("acp") && !has("run"))
+            || has_argument("--acp")
+            || has_argument("--experimental-acp")
+            || (is_known_program && has_argument("acp") && !has_argument("run"))
     }
 
+    /// Whether the command line can run as a session. It cannot if it starts no conversation.
     fn can_manage(&self, command: &[String]) -> bool {
         !command.iter().any(|word| ["-h", "--help", "--version"].contains(&word.as_str()))
     }
 
-    fn mode(&self, _: &[String], _: bool, _: bool) -> Mode {
+    fn mode(&self, _command: &[String], _wants_chat: bool, _has_tty: bool) -> Mode {
+        // The user always talks to the coding agent in plain lines of text; there is no full-screen interface.
         Mode::Chat
     }
 
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {
-        Ok(Launch { message: start.message.clone(), ..command::Plain.plan(start, host)? })
+        // Start the program like any ordinary command, and add the first message to send to it.
+        Ok(Launch { message: start.message.clone(), ..command::PlainCommand.plan(start, host)? })
     }
 
     fn prepare(&self, start: &Start, host: &Host, launch: &mut Launch) -> Result<()> {
-        let last =
-            files::json_lines(&start.dir.join(TRANSCRIPT)).filter(|line| line["type"] == "session").last();
-        let last = last.unwrap_or_default();
-        let cwd = host.trusted.first().cloned().unwrap_or_default();
-        let mut client = Client::new(start.session.clone(), cwd, last["id"].name());
+        // A line of type "session" records the id of the Stratavore session (`session`) and of the ACP conversation (`id`).
+        let last_session_line = files::json_lines(&start.dir.join(TRANSCRIPT_PATH))
+            .filter(|line| line["type"] == "session")
+            .last();
+        let last_session_line = last_session_line.unwrap_or_default();
+        // The first of the directories that the user trusts is the working directory.
+        let cwd = host.trusted_dirs.first().cloned().unwrap_or_default();
+        let mut client = Client::new(start.session.clone(), cwd, last_session_line["id"].as_identifier());
+        // `launch.dialogue` is the object that talks to the coding agent once it has started.
         if start.command.first().is_some_and(|program| files::base_name(program) == "opencode") {
             launch.dialogue = Some(Box::new(opencode::prepare(start, host, launch, client)?));
         } else {
-            // Other agents keep all conversations in the home of the host's user. A fork of a session (a copy with a new id) must
-            // not load its parent's conversation, because it would write into it.
-            client.may_load = last["session"] == start.session;
+            // Only the session that wrote the line may load the conversation. A fork (a copy of a session, with a new id) must
+            // not. Coding agents other than OpenCode keep all conversations in the home directory of the Unix user, which
+            // sessions share, so the fork's messages would be added to the original's conversation.
+            client.can_load_conversation = last_session_line["session"] == start.session;
             launch.dialogue = Some(Box::new(client));
         }
         Ok(())
     }
 
-    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
+    /// Updates `thread`, the state of the conversation, from one line of the transcript. Returns the entries to show for the
+    /// line.
+    fn apply_transcript_line(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
         match line["type"].text() {
-            "session" => (thread.id, thread.model) = (line["id"].name(), line["model"].name()),
-            "usage" => drop(thread.count_response("", [0, 1, 2].map(|at| line["tokens"][at].count()))),
+            "session" => {
+                (thread.id, thread.model) = (line["id"].as_identifier(), line["model"].as_identifier())
+            }
+            // The three numbers count input, output and cache tokens. The line has no response id, hence the empty string.
+            "usage" => {
+                thread.count_response("", [0, 1, 2].map(|index| line["tokens"][index].as_count()));
+            }
+            // The end of a *turn*: one message from the person, and everything that the coding agent does about it.
             "end" => {
                 thread.end_turn(line["error"].as_str());
                 return vec![TranscriptEntry::note(line["error"].text())];

@@ -1,9 +1,12 @@
-//! What OpenCode needs beyond the Agent Client Protocol (ACP) to resume a conversation on another host.
+//! What the coding agent OpenCode needs, beyond the Agent Client Protocol (ACP), to resume a conversation on another host.
 //!
-//! OpenCode stores its conversation in SQLite. So this file copies each message into Stratavore's transcript, and imports the
-//! messages into a new database at each start. It reads them from the HTTP server that `opencode acp` runs anyway, because
-//! `opencode export` takes two seconds each time. That server also reports retries, and the tokens of all requests in a turn,
-//! whereas ACP reports only those of the last.
+//! OpenCode stores its conversation in a local SQLite database. This module copies each message into the *transcript*,
+//! Stratavore's record of the conversation, which follows the session to other hosts. Each time OpenCode starts, this module
+//! imports those messages into a new database.
+//!
+//! The messages are read from the HTTP server that `opencode acp` runs anyway, because `opencode export` takes two seconds each
+//! time. That server also reports retries, and the model tokens of all requests in a *turn* (one prompt and the work on it). ACP
+//! reports only the tokens of a turn's last request.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -14,28 +17,34 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::TRANSCRIPT;
-use super::client::{Client, PROMPT, record, say};
+use super::TRANSCRIPT_PATH;
+use super::client::{Client, PROMPT_METHOD, record, record_and_show};
 use crate::adapter::{Host, Launch};
 use crate::arguments::Grammar;
 use crate::dialogue::{Dialogue, Effect};
-use crate::readable::LenientJson;
 use crate::reader::{Tokens, add_increase};
+use crate::transcript_text::LenientJson;
 use crate::{Activity, Error, Result, Start, files, run};
 
+/// Talks to one OpenCode process. Its [`Dialogue`] methods return *effects*: actions for the caller to carry out, such as
+/// sending a line to OpenCode or appending one to the transcript.
 pub(super) struct OpenCode {
+    /// The generic ACP client that this type wraps.
     client: Client,
     port: u16,
+    /// The HTTP Basic credentials for OpenCode's server, in base64.
     authorization: String,
     /// The id of the last message that the transcript has.
     last_copied_id: Value,
-    /// OpenCode's total of tokens at the last poll, or `None` before the first.
+    /// The input, output and cache tokens that OpenCode had used at the last poll, or `None` before the first poll.
     counted_tokens: Option<Tokens>,
-    /// How many more ticks poll for new messages. OpenCode stores a message a moment after announcing it.
+    /// How many more calls of `tick` will poll for new messages. One poll is not enough, because OpenCode stores a message a
+    /// moment after announcing it.
     polls_left: u8,
 }
 
-/// Adds the server's port and password to `launch`, and imports the conversation so far.
+/// Adds the server's port and password to `launch`, which holds the arguments and environment that OpenCode will be started
+/// with. Also imports the conversation so far. `start` has the command line as the user gave it.
 pub(super) fn prepare(
     start: &Start,
     host: &Host,
@@ -53,58 +62,62 @@ pub(super) fn prepare(
     let authorization = data_encoding::BASE64.encode(format!("{user}:{password}").as_bytes());
     launch.env.extend([
         ("OPENCODE_SERVER_PASSWORD", password),
-        ("OPENCODE_DB", files::path_string(&start.dir, "run/opencode.db")),
+        ("OPENCODE_DB", files::join_to_string(&start.dir, "run/opencode.db")),
         ("OPENCODE_DISABLE_AUTOUPDATE", "1".into()),
     ]);
+    // Only `--port` matters here, so the parser (`Grammar`) needs no lists of OpenCode's other options.
     let mut user_args = Grammar { switches: "", texts: "", lists: "" }.parse(&start.command);
-    let port = match user_args.take_value("--port").and_then(|port| port.parse().ok()) {
+    let port = match user_args.remove_option_value("--port").and_then(|port| port.parse().ok()) {
         Some(port @ 1..) => port,
         _ => TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .and_then(|free| free.local_addr())
             .map_err(program_error)?
             .port(),
     };
-    launch.arguments = user_args.words.clone();
-    launch.add(user_args.typed().chain(["--port", &port.to_string()]));
+    launch.arguments = user_args.positionals.clone();
+    launch.add_arguments(user_args.option_words().chain(["--port", &port.to_string()]));
 
     let file = start.dir.join("run/opencode.json");
-    let last_copied_id =
-        write_export(&start.dir, client.id.as_deref(), &file).map_err(files::io_error("write", &file))?;
+    let last_copied_id = write_export(&start.dir, client.conversation_id.as_deref(), &file)
+        .map_err(files::io_error("write", &file))?;
     if !last_copied_id.is_null() {
         let mut import = Command::new(&program);
         import.arg("import").arg(&file).envs(launch.env.clone());
-        // A failure ends the start. A new conversation would replace one that another attempt or host may be able to load.
-        run::output(&mut import).map_err(program_error)?.ok_or_else(|| {
+        // If the import fails, the start fails too. Continuing with an empty conversation would replace the old one, which a
+        // later attempt or another host might still be able to load.
+        run::capture_stdout(&mut import).map_err(program_error)?.ok_or_else(|| {
             Error::Invalid(format!(
-                "OpenCode cannot load the conversation. `opencode import {}` on this host says why",
+                "OpenCode cannot load the conversation. Run `opencode import {}` on this host to see why",
                 file.display()
             ))
         })?;
-        client.may_load = true;
+        client.can_load_conversation = true;
     }
     std::fs::remove_file(&file).ok();
     Ok(OpenCode { client, port, authorization, last_copied_id, counted_tokens: None, polls_left: 0 })
 }
 
-/// Writes the conversation to `file` in the format of `opencode export`, and returns the id of the last message.
+/// Writes the conversation `id` from the transcript in `dir` to `file`, in the format of `opencode export`. Returns the id of the
+/// last message, or null if there is none.
 fn write_export(dir: &Path, id: Option<&str>, file: &Path) -> io::Result<Value> {
     let mut out = BufWriter::new(File::create(file)?);
-    let (mut info, mut last) = (Value::Null, Value::Null);
+    // In a transcript line, `info` describes the conversation, and `message.info` describes the message.
+    let (mut info, mut last_id) = (Value::Null, Value::Null);
     write!(out, "{{\"messages\":[")?;
     let is_of_conversation = |line: &Value| line["type"] == "opencode" && line["info"]["id"].as_str() == id;
-    for mut line in files::json_lines(&dir.join(TRANSCRIPT)).filter(is_of_conversation) {
+    for mut line in files::json_lines(&dir.join(TRANSCRIPT_PATH)).filter(is_of_conversation) {
         write!(out, "{}{}", if info.is_null() { "" } else { "," }, line["message"])?;
-        (info, last) = (line["info"].take(), line["message"]["info"]["id"].clone());
+        (info, last_id) = (line["info"].take(), line["message"]["info"]["id"].clone());
     }
     write!(out, "],\"info\":{info}}}")?;
-    out.flush().map(|()| last)
+    out.flush().map(|()| last_id)
 }
 
 impl OpenCode {
     fn get(&self, path: &str) -> io::Result<Value> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
         stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-        // HTTP/1.0 has no chunked encoding.
+        // HTTP/1.0 is used because it has no chunked encoding, so the body can be parsed directly.
         let header = format!("GET /session/{path} HTTP/1.0\r\nhost: 127.0.0.1:{}", self.port);
         stream.write_all(
             format!("{header}\r\nauthorization: Basic {}\r\n\r\n", self.authorization).as_bytes(),
@@ -113,26 +126,28 @@ impl OpenCode {
         let mut lines = (&mut answer).lines();
         let status = lines.next().transpose()?.unwrap_or_default();
         if status.split(' ').nth(1) != Some("200") {
-            return Err(io::Error::other(format!("its server answers {status:?}")));
+            return Err(io::Error::other(format!("its HTTP server answered {status:?}")));
         }
         while lines.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
         Ok(serde::Deserialize::deserialize(&mut serde_json::Deserializer::from_reader(answer))?)
     }
 
-    /// Returns the effects that record the new messages and tokens. During a turn, it leaves out a message that may still change.
+    /// Returns the effects that record the new messages and tokens. During a turn, it leaves out a message that might still
+    /// change.
     fn copy_new_messages(&mut self, in_turn: bool) -> io::Result<Vec<Effect>> {
-        let id = self.client.id.clone().unwrap_or_default();
+        let id = self.client.conversation_id.clone().unwrap_or_default();
+        // Fetch more and more of the newest messages, until they include the last copied message or the whole conversation.
         let mut limit = 3;
-        let (messages, known) = loop {
+        let (messages, first_new) = loop {
             let messages = self.get(&format!("{id}/message?limit={limit}"))?;
-            let known =
+            let last_copied =
                 messages.list().iter().position(|message| message["info"]["id"] == self.last_copied_id);
-            if known.is_some() || messages.list().len() < limit {
-                break (messages, known.map_or(0, |at| at + 1));
+            if last_copied.is_some() || messages.list().len() < limit {
+                break (messages, last_copied.map_or(0, |at| at + 1));
             }
             limit *= 4;
         };
-        let mut new = &messages.list()[known..];
+        let mut new = &messages.list()[first_new..];
         if let Some((last, earlier)) = new.split_last().filter(|_| in_turn)
             && last["info"]["time"]["completed"].is_null()
         {
@@ -141,9 +156,11 @@ impl OpenCode {
         if in_turn && new.is_empty() {
             return Ok(Vec::new());
         }
+        // `children` are the conversations of sub-agents, whose tokens count too.
         let (info, children) = (self.get(&id)?, self.get(&format!("{id}/children"))?);
         let total = children.list().iter().chain([&info]).fold([0; 3], |sum, session| {
-            let tokens_at = |path| session["tokens"].pointer(path).map_or(0, LenientJson::count);
+            let tokens_at = |path| session["tokens"].pointer(path).map_or(0, LenientJson::as_count);
+            // The increase from zero is the whole amount, so this adds the three numbers to `sum`.
             add_increase(
                 sum,
                 [0; 3],
@@ -172,6 +189,7 @@ impl Dialogue for OpenCode {
     }
 
     fn send_message(&mut self, message: &str) -> Vec<Effect> {
+        // Before the first prompt, poll once to learn the token total from which to count.
         let mut effects = if self.counted_tokens.is_none() {
             self.copy_new_messages(false).unwrap_or_default()
         } else {
@@ -187,17 +205,22 @@ impl Dialogue for OpenCode {
     }
 
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {
+        // Any output might announce a new message.
         self.polls_left = self.polls_left.max(4);
-        if line["id"] != PROMPT {
+        // The client uses each request's method name as its id. So a line with the id `PROMPT_METHOD` is the response to the
+        // prompt, which ends the turn. All other lines are simply passed to the client.
+        if line["id"] != PROMPT_METHOD {
             return self.client.on_output(line);
         }
-        // The messages are copied before the line that ends the turn, because that line triggers a checkpoint of the session.
+        // The messages are copied before this line is passed on, because the end of a turn causes the session to be saved.
         let mut effects = self.copy_new_messages(false).unwrap_or_else(|error| {
-            say("note", &format!("OpenCode did not export this turn: {error}. Until another turn ends, a resume will omit it."))
+            record_and_show("note", &format!("OpenCode did not export this turn: {error}. Until another turn ends, a resume will omit it."))
         });
+        // Only the stop reason is passed on. ACP's token counts are left out, because the tokens have been recorded above.
         let result = json!({"stopReason": line["result"]["stopReason"]});
-        effects
-            .extend(self.client.on_output(&json!({"id": PROMPT, "result": result, "error": line["error"]})));
+        effects.extend(
+            self.client.on_output(&json!({"id": PROMPT_METHOD, "result": result, "error": line["error"]})),
+        );
         effects
     }
 
@@ -205,16 +228,20 @@ impl Dialogue for OpenCode {
         self.client.answer(request, answers)
     }
 
-    /// Errors are ignored here, because the copy is repeated at the end of the turn.
+    /// Called about twice a second during a turn. Errors are ignored here, because the copy is repeated at the end of the turn.
     fn tick(&mut self) -> Vec<Effect> {
         let mut effects = self.client.tick();
-        let Some(id) = self.client.id.clone().filter(|_| self.client.open) else { return effects };
+        let Some(id) = self.client.conversation_id.clone().filter(|_| self.client.is_conversation_open)
+        else {
+            return effects;
+        };
         if self.polls_left > 0 {
             self.polls_left -= 1;
             effects.extend(self.copy_new_messages(true).unwrap_or_default());
         }
         let status = &self.get("status").unwrap_or_default()[id];
-        let until_ms = status.get("next").map(LenientJson::count);
+        // If a model request has failed and OpenCode waits to retry it, `next` is the time of the retry.
+        let until_ms = status.get("next").map(LenientJson::as_count);
         effects.push(Effect::Busy(if status["type"] == "retry" {
             Activity::Throttled { until_ms }
         } else {

@@ -1,7 +1,8 @@
 //! The adapter for Claude Code: how Stratavore recognises its command line, starts it, and reads its files.
 
-pub(crate) mod asks;
+pub(crate) mod permission_requests;
 mod plan;
+/// Finds out which answer to a permission request took effect: the one sent through Stratavore, or the one typed at the terminal.
 pub(crate) mod receipt;
 mod status;
 mod stream;
@@ -11,11 +12,13 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::adapter::{self, Adapter, Host, Launch, Properties, Read};
+use crate::adapter::{self, Adapter, Host, Launch, Properties, ReadFile};
 use crate::arguments::Grammar;
 use crate::reader::Thread;
 use crate::{Mode, Result, Start, Status, TranscriptEntry, files};
 
+/// Claude Code's command-line options, grouped by how they take values. `switches` take no value. `texts` take the next word,
+/// even if it begins with a dash. `lists` take all words up to the next option.
 const GRAMMAR: Grammar = Grammar {
     switches: "-p --print -c --continue -h --help -v --version --allow-account-switch --ax-screen-reader --bare
         --allow-dangerously-skip-permissions --bg --background --brief --chrome --dangerously-skip-permissions
@@ -27,21 +30,22 @@ const GRAMMAR: Grammar = Grammar {
     lists: "--add-dir --allowedTools --allowed-tools --betas --disallowedTools --disallowed-tools --file
         --mcp-config --tools",
 };
-/// With one of these options Claude Code keeps no local conversation, or the user selects the conversation. It then runs as a plain
-/// command.
-const UNMANAGED: &str =
+/// With any of these options, Claude Code keeps no local conversation, or the user chooses the conversation. Stratavore then runs
+/// Claude Code as an ordinary command, and does not manage (save and resume) its conversation.
+const UNMANAGED_OPTIONS: &str =
     "-h --help -v --version -c --continue -r --resume --session-id --fork-session --from-pr
     --teleport --cloud --environment --desktop --bg --background --tmux --no-session-persistence";
-/// These subcommands run as plain commands, too.
-const SUBCOMMANDS: &str =
+/// Stratavore does not manage these subcommands either.
+const UNMANAGED_SUBCOMMANDS: &str =
     "accept-program agents attach auth auto-mode config doctor gateway import install kill logs
     mcp plugin plugins purge remote-control respawn rm setup-token stop ultrareview update upgrade";
-const LOGIN: &str = ".credentials.json";
+const CREDENTIALS_FILE: &str = ".credentials.json";
 
 pub(crate) struct Claude;
 
-/// Whether the path is in the default folder for Claude Code's memory files (notes that last across conversations).
-pub(crate) fn is_memory(path: &str) -> bool {
+/// Whether `path`, which is relative to Claude Code's home directory, is in the default folder for memory files (notes that last
+/// across conversations).
+pub(crate) fn is_memory_file(path: &str) -> bool {
     path.starts_with("projects/") && path.split('/').nth(2) == Some("memory")
 }
 
@@ -50,11 +54,15 @@ impl Adapter for Claude {
         Properties {
             name: "claude",
             command: &["claude"],
+            // The name that `--version` prints, and the oldest supported version.
             version: Some(("Claude Code", [2, 1, 197])),
+            // The variable that sets Claude Code's home directory, and the default. The paths below are relative to that
+            // directory.
             home: Some(("CLAUDE_CONFIG_DIR", ".claude")),
             transcripts: Some("projects"),
+            // These folders are saved together with the files that Claude Code works on.
             checkpointed: &["file-history", "plans", "projects", "tasks", "todos"],
-            personal: &[
+            user_settings_files: &[
                 "CLAUDE.md",
                 "settings.json",
                 "keybindings.json",
@@ -64,8 +72,9 @@ impl Adapter for Claude {
                 "output-styles",
                 "skills",
             ],
-            login: Some(LOGIN),
-            stale: &[("sessions", "")],
+            login: Some(CREDENTIALS_FILE),
+            // Files to delete before each run, as a folder and a file name prefix. The empty prefix matches all files.
+            stale_files: &[("sessions", "")],
         }
     }
 
@@ -75,43 +84,61 @@ impl Adapter for Claude {
 
     fn can_manage(&self, command: &[String]) -> bool {
         let arguments = GRAMMAR.parse(command);
-        !arguments.has(UNMANAGED) && !arguments.has_subcommand(0, SUBCOMMANDS)
+        // Only the first positional argument (index 0) can be a subcommand.
+        !arguments.has_option(UNMANAGED_OPTIONS) && !arguments.has_subcommand(0, UNMANAGED_SUBCOMMANDS)
     }
 
-    fn mode(&self, command: &[String], chat: bool, tty: bool) -> Mode {
+    /// Chooses whether Claude Code shows its own screen, does one task and exits, or runs as a *chat*. In a chat, Stratavore
+    /// prints the conversation as lines of text, and Claude Code waits for the next message.
+    fn mode(&self, command: &[String], wants_chat: bool, has_tty: bool) -> Mode {
         let arguments = GRAMMAR.parse(command);
-        adapter::mode(arguments.has("-p --print"), !arguments.words.is_empty(), chat, tty)
+        let wants_non_interactive = arguments.has_option("-p --print");
+        let has_prompt = !arguments.positionals.is_empty();
+        adapter::choose_mode(wants_non_interactive, has_prompt, wants_chat, has_tty)
     }
 
+    /// Whether Claude Code's own settings choose the model's endpoint or the network route to it. If they do, Stratavore
+    /// does not send the requests through its own proxy. `has_url` is true if an environment variable names an endpoint.
     fn has_own_route(&self, start: &Start, host: &Host, has_url: bool) -> bool {
         plan::has_own_route(start, host, has_url)
     }
 
+    /// Decides the arguments, environment and files with which Claude Code starts.
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {
-        plan::plan(start, host)
+        plan::plan_launch(start, host)
     }
 
+    /// Combines `saved`, the status that Stratavore last wrote down, with what Claude Code's files in its home `dir` say.
     fn status(&self, dir: &Path, saved: Status) -> Status {
-        status::status(dir, saved)
+        status::read_status(dir, saved)
     }
 
-    /// Returns the ID from `projects/FOLDER/ID.jsonl`, or from the path of a sub-agent's transcript below `projects/FOLDER/ID/`.
-    fn thread_of<'a>(&self, file: &'a str) -> &'a str {
+    /// Returns the conversation's id, given the path of a transcript. The path is `projects/FOLDER/ID.jsonl`, or is below
+    /// `projects/FOLDER/ID/` for a sub-agent (a helper that Claude Code starts).
+    fn conversation_key<'a>(&self, file: &'a str) -> &'a str {
         file.split('/').nth(2).unwrap_or(file).trim_end_matches(".jsonl")
     }
 
-    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
-        transcript::read(thread, line)
+    /// Updates `thread`, the state of the conversation, and returns the entries to show to people for this line.
+    fn apply_transcript_line(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
+        transcript::apply_line(thread, line)
     }
 
-    /// `claude --resume ID` finds a transcript in any folder, but Claude Code's list of conversations shows only the folder that is
-    /// named after the working directory.
-    fn local_path(&self, file: &str, cwd: &Path) -> String {
+    /// Returns the path at which Claude Code would keep the transcript `file` if it ran in `cwd`. The folder is named after
+    /// `cwd`, truncated to 200 characters. The folder matters because Claude Code lists only the conversations in that folder,
+    /// although `claude --resume ID` finds a transcript in any folder.
+    fn transcript_path_for(&self, file: &str, cwd: &Path) -> String {
         let folder = cwd.to_string_lossy().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
         format!("projects/{folder:.200}/{}", file.splitn(3, '/').last().unwrap_or(file))
     }
 
-    fn local_resume(&self, id: &str, _: Option<String>, _: &Path, _: Read) -> String {
+    fn local_resume_command(
+        &self,
+        id: &str,
+        _provider: Option<String>,
+        _home: &Path,
+        _read_file: ReadFile,
+    ) -> String {
         format!("claude --resume {id}")
     }
 }

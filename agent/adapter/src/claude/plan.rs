@@ -1,19 +1,28 @@
-//! Builds the arguments and configuration files for Claude Code, so that it starts without asking anything and keeps all its
-//! processes inside the runner. `start.dir` is the session's own directory for Claude Code's settings and transcripts.
+//! Builds the arguments and configuration files with which Claude Code is started for a *session* (one conversation). They make
+//! Claude Code start without setup dialogs, and keep all its processes inside the *runner*, the process tree that Stratavore
+//! supervises.
+//!
+//! [`Start`] describes the session: `start.dir` is the session's own directory for Claude Code's settings and transcripts, and
+//! `start.tree` is the directory that Claude Code works in. In `Mode::Terminal`, Claude Code shows its own terminal interface; in
+//! the other modes it runs without one (`-p`). [`Host`] gives access to this machine's environment and files. In this file, a
+//! *login* means credentials for the model provider.
 
 use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{Claude, GRAMMAR, LOGIN, status, stream::Stream};
+use super::{CREDENTIALS_FILE, Claude, GRAMMAR, status, stream::StreamJsonDialogue};
 use crate::adapter::{Adapter, Host, Launch};
 use crate::home::json;
 use crate::questions::hook;
-use crate::readable::LenientJson;
-use crate::{Error, MEMORY, Mode, Result, Start, files};
+use crate::transcript_text::LenientJson;
+use crate::{Error, MEMORY_FOLDER, Mode, Result, Start, files};
 
-const SETTINGS: &str = "run/settings.json";
-const STATE: &str = ".claude.json";
+/// The file that is passed to Claude Code with `--settings`, relative to `start.dir`.
+const SETTINGS_FILE: &str = "run/settings.json";
+/// The file in which Claude Code remembers its account and the answers to its setup dialogs.
+const STATE_FILE: &str = ".claude.json";
+/// Each of these environment variables provides or selects a login.
 const LOGIN_VARIABLES: [&str; 6] = [
     "ANTHROPIC_API_KEY",
     "ANTHROPIC_AUTH_TOKEN",
@@ -22,63 +31,70 @@ const LOGIN_VARIABLES: [&str; 6] = [
     "CLAUDE_CODE_USE_FOUNDRY",
     "CLAUDE_CODE_USE_VERTEX",
 ];
-const NO_LOGIN: &str = "Claude Code has no login on this host. Give all hosts one with `stratavore secrets set \
-    ANTHROPIC_API_KEY`, or set CLAUDE_CODE_OAUTH_TOKEN to what `claude setup-token` prints.";
+const NO_LOGIN_WARNING: &str = "Claude Code has no login on this host. To give all hosts a login, run `stratavore secrets set \
+    ANTHROPIC_API_KEY`, or set CLAUDE_CODE_OAUTH_TOKEN to the token that `claude setup-token` prints.";
 
-pub(super) fn plan(start: &Start, host: &Host) -> Result<Launch> {
+pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
+    // `GRAMMAR` describes Claude Code's options. The methods of `user_args` take option names as a space-separated list.
     let mut user_args = GRAMMAR.parse(&start.command);
     let mut launch = Launch::default();
-    // In a task or chat, Stratavore talks to Claude Code through pipes, unless the user has chosen a format. Questions then arrive
-    // there, and need no hook.
-    let uses_pipes = start.mode != Mode::Terminal && !user_args.has("--output-format --input-format");
-    let hook = hook::handler(start).filter(|_| !uses_pipes);
-    configure(start, host, user_args.take_value("--settings"), hook, &mut launch)?;
-    user_args.take("-p --print");
-    launch.add(["--settings", &files::path_string(&start.dir, SETTINGS)]);
+    // Outside `Mode::Terminal`, Stratavore talks to Claude Code through pipes, unless the user has chosen an input or output
+    // format. Claude Code's questions for the user then arrive through the pipes. Without pipes, a hook (a command that Claude
+    // Code runs for each question) forwards them.
+    let uses_pipes = start.mode != Mode::Terminal && !user_args.has_option("--output-format --input-format");
+    let hook = hook::settings_entry(start).filter(|_| !uses_pipes);
+    configure(start, host, user_args.remove_option_value("--settings"), hook, &mut launch)?;
+    user_args.remove_options("-p --print");
+    launch.add_arguments(["--settings", &files::join_to_string(&start.dir, SETTINGS_FILE)]);
+    // `host.resume` is the id of the session's existing conversation, if there is one to continue.
     match &host.resume {
-        Some(id) => launch.add(["--resume", id]),
-        // The session's id has a transcript without a message. Claude Code can neither resume it nor reuse its id, so it is left to
-        // choose a new id.
-        None if host.transcripts.iter().any(|file| Claude.thread_of(file) == start.session) => {}
-        None => launch.add(["--session-id", &start.session]),
+        Some(id) => launch.add_arguments(["--resume", id]),
+        // A transcript with the session's id exists, but contains no message. Claude Code can neither resume that transcript nor
+        // reuse its id, so no id is passed, and Claude Code chooses a new one.
+        None if host.transcripts.iter().any(|file| Claude.conversation_key(file) == start.session) => {}
+        None => launch.add_arguments(["--session-id", &start.session]),
     }
-    // If the conversation has a name, Claude Code does not spend a request on a title.
-    if !user_args.has("-n --name") && !start.name.is_empty() {
-        launch.add(["--name", &start.name]);
+    // If the conversation has a name, Claude Code does not make a model request to generate a title.
+    if !user_args.has_option("-n --name") && !start.name.is_empty() {
+        launch.add_arguments(["--name", &start.name]);
     }
-    if let Some(model) = start.model.as_ref().filter(|_| !user_args.has("--model")) {
-        launch.add(["--model", model]);
+    if let Some(model) = start.model.as_ref().filter(|_| !user_args.has_option("--model")) {
+        launch.add_arguments(["--model", model]);
     }
     if start.mode != Mode::Terminal {
-        launch.add(["-p"]);
+        launch.add_arguments(["-p"]);
     }
-    launch.add(user_args.typed());
+    launch.add_arguments(user_args.option_words());
     launch.env.push(("DISABLE_AUTOUPDATER", "1".into()));
-    let message = host.first_message(user_args.words.first(), start);
+    let message = host.first_message(user_args.positionals.first(), start);
     if !uses_pipes {
-        launch
-            .env
-            .push(("CLAUDE_CODE_DIAGNOSTICS_FILE", files::path_string(&start.dir, status::DIAGNOSTICS)));
+        // Stratavore reads this log to see when Claude Code is waiting to retry a model request.
+        launch.env.push((
+            "CLAUDE_CODE_DIAGNOSTICS_FILE",
+            files::join_to_string(&start.dir, status::DIAGNOSTICS_LOG),
+        ));
+        // With `-p`, Claude Code would wait forever for the end of its stdin, although it already has its message.
         launch.no_stdin =
-            start.mode != Mode::Terminal && message.is_some() && !user_args.has("--input-format");
-        launch.add(message.iter().flat_map(|message| ["--", message]));
+            start.mode != Mode::Terminal && message.is_some() && !user_args.has_option("--input-format");
+        launch.add_arguments(message.iter().flat_map(|message| ["--", message]));
         return Ok(launch);
     }
-    launch.add(["--input-format", "stream-json", "--output-format", "stream-json", "--verbose"]);
-    if !user_args.has("--permission-prompt-tool --permission-prompts") {
-        launch.add(["--permission-prompt-tool", "stdio"]);
+    launch.add_arguments(["--input-format", "stream-json", "--output-format", "stream-json", "--verbose"]);
+    if !user_args.has_option("--permission-prompt-tool --permission-prompts") {
+        launch.add_arguments(["--permission-prompt-tool", "stdio"]);
     }
     launch.env.push(("CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS", "1".into()));
-    Ok(Launch { dialogue: Some(Box::new(Stream::default())), message, ..launch })
+    // `dialogue` implements the protocol that is spoken over the pipes.
+    Ok(Launch { dialogue: Some(Box::new(StreamJsonDialogue::default())), message, ..launch })
 }
 
-/// Reads a JSON object from a file. It is empty if the file is missing or invalid.
+/// Reads a JSON object from a file. Returns an empty object if the file is missing or invalid.
 fn read_object(host: &Host, path: &Path) -> Value {
     (host.read)(path).and_then(|bytes| json::parse(&bytes)).unwrap_or_else(|| json!({}))
 }
 
 /// Sets a nested value. Any value along the path that is not an object is replaced by an object.
-fn set(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
+fn set_nested(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
     for key in path {
         if !target.is_object() {
             *target = json!({});
@@ -88,8 +104,9 @@ fn set(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
     *target = value.into();
 }
 
-/// Adds the files [`SETTINGS`] and [`STATE`] to `launch`. Neither is copied to other hosts. `settings_argument` is the value of the user's
-/// `--settings`.
+/// Adds the files [`SETTINGS_FILE`] and [`STATE_FILE`] to `launch`. Both are written for this host, and are not copied if the
+/// session moves to another host. `settings_argument` is the value of the user's `--settings` option: JSON text or the path of a
+/// file.
 fn configure(
     start: &Start,
     host: &Host,
@@ -103,7 +120,7 @@ fn configure(
         json::parse(argument.as_bytes()).or_else(|| json::parse(&(host.read)(Path::new(&argument))?));
     let mut settings = settings.ok_or_else(|| {
         Error::Invalid(
-            "--settings is neither a JSON object nor a file with one on this host. Name a file in the tree"
+            "--settings is neither a JSON object nor a JSON file on this host. Name a file in the session's work tree"
                 .into(),
         )
     })?;
@@ -112,38 +129,45 @@ fn configure(
     settings["crossSessionInbound"] = "refuse".into();
     settings["cleanupPeriodDays"] = 3650.into();
     settings["skipDangerousModePermissionPrompt"] = true.into();
-    settings["autoMemoryDirectory"] = files::path_string(&start.dir, MEMORY).into();
+    settings["autoMemoryDirectory"] = files::join_to_string(&start.dir, MEMORY_FOLDER).into();
     if let Some(hook) = hook {
-        let mut all = settings["hooks"]["PermissionRequest"].list().to_vec();
-        all.push(json!({"hooks": [hook]}));
-        set(&mut settings, &["hooks", "PermissionRequest"], all);
+        let mut hooks = settings["hooks"]["PermissionRequest"].list().to_vec();
+        hooks.push(json!({"hooks": [hook]}));
+        set_nested(&mut settings, &["hooks", "PermissionRequest"], hooks);
     }
+    // These are the user's personal settings, and the user's settings for this one work tree.
     let user_settings = read_object(host, &start.dir.join("settings.json"));
-    let local = read_object(host, &start.tree.join(".claude/settings.local.json"));
-    // The user's permission mode must take precedence over the repository's. Claude Code itself ranks them the other way round.
-    let mode = |settings: &Value| settings.pointer("/permissions/defaultMode").cloned();
-    if let (None, None, Some(mode)) = (mode(&settings), mode(&local), mode(&user_settings)) {
-        set(&mut settings, &["permissions", "defaultMode"], mode);
+    let local_settings = read_object(host, &start.tree.join(".claude/settings.local.json"));
+    // A permission mode in the repository's `.claude/settings.json` would override the mode in `user_settings`. The user's mode
+    // must win, so it is copied into `--settings`, which overrides every such file. That is not needed if the user has chosen a
+    // mode in `--settings` or `local_settings`, because both override the repository's mode already.
+    let permission_mode = |settings: &Value| settings.pointer("/permissions/defaultMode").cloned();
+    if let (None, None, Some(mode)) =
+        (permission_mode(&settings), permission_mode(&local_settings), permission_mode(&user_settings))
+    {
+        set_nested(&mut settings, &["permissions", "defaultMode"], mode);
     }
 
-    let mut state = read_object(host, &start.dir.join(STATE));
+    let mut state = read_object(host, &start.dir.join(STATE_FILE));
     state["hasCompletedOnboarding"] = true.into();
-    for folder in &host.trusted {
-        set(&mut state, &["projects", folder, "hasTrustDialogAccepted"], true);
+    for folder in &host.trusted_dirs {
+        set_nested(&mut state, &["projects", folder, "hasTrustDialogAccepted"], true);
     }
     if LOGIN_VARIABLES.iter().all(|name| (host.env)(name).is_none()) {
         use_host_login(host, &mut settings, &mut state, launch);
-        let has_login_file = launch.login.is_some() || (host.read)(&start.dir.join(LOGIN)).is_some();
+        let has_login_file =
+            launch.login.is_some() || (host.read)(&start.dir.join(CREDENTIALS_FILE)).is_some();
         if !has_login_file
             && state["primaryApiKey"].is_null()
-            && ![&settings, &user_settings, &local].into_iter().any(has_login)
+            && ![&settings, &user_settings, &local_settings].into_iter().any(has_login)
         {
-            launch.notes.push(NO_LOGIN.to_owned());
+            launch.warnings.push(NO_LOGIN_WARNING.to_owned());
         }
     }
-    // An endpoint in another settings file would override the runner's environment, so the environment's value is set here too.
+    // An API URL in another settings file would override the URL in the runner's environment. To prevent that, the URL from the
+    // environment is repeated in `--settings`.
     if let Some(url) = (host.env)("ANTHROPIC_BASE_URL") {
-        set(&mut settings, &["env", "ANTHROPIC_BASE_URL"], url);
+        set_nested(&mut settings, &["env", "ANTHROPIC_BASE_URL"], url);
     }
     // In a terminal Claude Code asks whether to use an API key, unless the key's last 20 characters are listed as approved.
     let key = (host.env)("ANTHROPIC_API_KEY");
@@ -153,7 +177,7 @@ fn configure(
         state["customApiKeyResponses"] =
             json!({"approved": [key.get(key.len().saturating_sub(20)..)], "rejected": []});
     }
-    launch.files = vec![(SETTINGS, settings.to_string()), (STATE, state.to_string())];
+    launch.files = vec![(SETTINGS_FILE, settings.to_string()), (STATE_FILE, state.to_string())];
     Ok(())
 }
 
@@ -162,63 +186,88 @@ fn has_login(settings: &Value) -> bool {
         || LOGIN_VARIABLES.iter().any(|name| !settings["env"][name].is_null())
 }
 
-/// Uses the login of the Unix user that the host's agent runs as. It can be in that user's credentials file, state file or
-/// settings.
+/// Falls back to the login of the Unix user that the host agent (Stratavore's daemon on this host) runs as. That login can be in
+/// the user's credentials file, state file or settings.
 fn use_host_login(host: &Host, settings: &mut Value, state: &mut Value, launch: &mut Launch) {
-    let Some(home) = Claude.properties().default_home(host.env).filter(|_| !has_login(settings)) else {
+    // `default_home` is the directory that Claude Code uses when it is run without Stratavore, normally `~/.claude`.
+    let Some(config_dir) = Claude.properties().default_home(host.env).filter(|_| !has_login(settings)) else {
         return;
     };
-    launch.login = Some(home.join(LOGIN)).filter(|file| (host.read)(file).is_some());
-    let has_custom_home = (host.env)("CLAUDE_CONFIG_DIR").is_some();
-    let of_host_user =
-        read_object(host, &if has_custom_home { home.join(STATE) } else { home.with_file_name(STATE) });
+    launch.login = Some(config_dir.join(CREDENTIALS_FILE)).filter(|file| (host.read)(file).is_some());
+    // The state file is inside a custom directory, but next to the default one.
+    let has_custom_config_dir = (host.env)("CLAUDE_CONFIG_DIR").is_some();
+    let host_user_state = read_object(
+        host,
+        &if has_custom_config_dir {
+            config_dir.join(STATE_FILE)
+        } else {
+            config_dir.with_file_name(STATE_FILE)
+        },
+    );
     for key in ["oauthAccount", "primaryApiKey"] {
-        if let Some(value) = of_host_user.get(key) {
+        if let Some(value) = host_user_state.get(key) {
             state[key] = value.clone();
         }
     }
-    let of_host_user = read_object(host, &home.join("settings.json"));
-    if let Some(command) = of_host_user.get("apiKeyHelper") {
+    let host_user_settings = read_object(host, &config_dir.join("settings.json"));
+    if let Some(command) = host_user_settings.get("apiKeyHelper") {
         settings["apiKeyHelper"] = command.clone();
     }
-    // All variables are copied, because such a login also needs its region and endpoint.
+    // If the settings contain a login, all their environment variables are copied, because the login can depend on other
+    // variables, such as a region or an API URL.
     for (name, value) in
-        of_host_user["env"].as_object().filter(|_| has_login(&of_host_user)).into_iter().flatten()
+        host_user_settings["env"].as_object().filter(|_| has_login(&host_user_settings)).into_iter().flatten()
     {
-        set(settings, &["env", name], value.clone());
+        set_nested(settings, &["env", name], value.clone());
     }
 }
 
-/// Whether Claude Code's settings select an endpoint, an HTTP proxy or certificates, so that Stratavore's model proxy must not be
-/// used. `has_url` is true if the environment names an endpoint.
-pub(super) fn has_own_route(start: &Start, host: &Host, has_url: bool) -> bool {
-    const URL: &str = "ANTHROPIC_BASE_URL";
-    const CERTIFICATE: &str = "CLAUDE_CODE_CLIENT_CERT";
-    let network =
-        ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NODE_EXTRA_CA_CERTS", CERTIFICATE];
-    let sets = |settings: &Value, name: &str| !settings["env"][name].is_null();
-    let argument = GRAMMAR.parse(&start.command).take_value("--settings").unwrap_or_default();
-    let home = Claude
+/// Whether Claude Code has its own network route to the model provider: its settings select an API URL, an HTTP proxy or
+/// certificates. If so, its requests must not go through Stratavore's model proxy, the local process that counts their cost.
+/// `env_has_url` is true if an environment variable sets the API URL.
+pub(super) fn has_own_route(start: &Start, host: &Host, env_has_url: bool) -> bool {
+    const URL_VARIABLE: &str = "ANTHROPIC_BASE_URL";
+    const CERTIFICATE_VARIABLE: &str = "CLAUDE_CODE_CLIENT_CERT";
+    let network_variables = [
+        "HTTPS_PROXY",
+        "https_proxy",
+        "HTTP_PROXY",
+        "http_proxy",
+        "NODE_EXTRA_CA_CERTS",
+        CERTIFICATE_VARIABLE,
+    ];
+    let sets_variable = |settings: &Value, name: &str| !settings["env"][name].is_null();
+    let argument = GRAMMAR.parse(&start.command).remove_option_value("--settings").unwrap_or_default();
+    // The settings of the host agent's Unix user count only if `use_host_login` would take the login from them.
+    let config_dir = Claude
         .properties()
         .default_home(host.env)
         .filter(|_| LOGIN_VARIABLES.iter().all(|name| (host.env)(name).is_none()));
     let host_user_settings =
-        home.map(|home| read_object(host, &home.join("settings.json"))).filter(has_login);
+        config_dir.map(|config_dir| read_object(host, &config_dir.join("settings.json"))).filter(has_login);
     let files = [
         start.dir.join("settings.json"),
         start.tree.join(".claude/settings.json"),
         start.tree.join(".claude/settings.local.json"),
         start.tree.join(&argument),
     ];
+    // The administrator's *managed settings* override all other settings.
     let managed = read_object(host, Path::new("/etc/claude-code/managed-settings.json"));
-    let all = files
+    let all_settings = files
         .iter()
         .map(|path| read_object(host, path))
         .chain(json::parse(argument.as_bytes()))
         .chain(host_user_settings);
-    // Stratavore's model proxy honours these network settings if they are also in the environment.
-    let bypasses_proxy = |it: &Value| network.iter().any(|name| sets(it, name) && (host.env)(name).is_none());
-    (host.env)(CERTIFICATE).is_some()
-        || sets(&managed, URL)
-        || all.chain([managed]).any(|it| (!has_url && sets(&it, URL)) || bypasses_proxy(&it))
+    // The model proxy reads these network variables only from the environment. It would ignore a variable that is set only in the
+    // settings.
+    let has_variable_unknown_to_proxy = |settings: &Value| {
+        network_variables.iter().any(|name| sets_variable(settings, name) && (host.env)(name).is_none())
+    };
+    // A URL in the environment wins over a URL in any settings except the managed ones.
+    (host.env)(CERTIFICATE_VARIABLE).is_some()
+        || sets_variable(&managed, URL_VARIABLE)
+        || all_settings.chain([managed]).any(|settings| {
+            (!env_has_url && sets_variable(&settings, URL_VARIABLE))
+                || has_variable_unknown_to_proxy(&settings)
+        })
 }

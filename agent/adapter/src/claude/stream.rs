@@ -1,23 +1,28 @@
-//! Runs Claude Code as a task or chat, by exchanging lines of JSON with it in its format `stream-json`.
+//! Talks to the coding agent Claude Code when it runs without its terminal interface. Both sides send lines of JSON, in Claude
+//! Code's `stream-json` format. The methods here do no I/O; they return [`Effect`]s for the caller to carry out.
+//!
+//! A *turn* is one message and all the work that follows from it. [`Effect::Ready`] signals that Claude Code can take the next
+//! message, and carries the error of the last turn if there was one.
 
 use serde_json::{Value, json};
 
-use super::asks::{self, CHOICE};
+use super::permission_requests::{self, MULTIPLE_CHOICE_TOOL};
 use super::transcript;
 use crate::dialogue::{Dialogue, Effect, Part, Question};
-use crate::readable::{self, LenientJson, TranscriptEntry};
+use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 use crate::{Activity, status};
 
 #[derive(Default)]
-pub(super) struct Stream {
-    /// Claude Code has reported that it is busy, so it will also report when it is idle. That is more reliable than its `result`
-    /// line, after which a sub-agent's report may begin another turn.
-    reports_state: bool,
+pub(super) struct StreamJsonDialogue {
+    /// Whether Claude Code has reported that it is busy, in which case it will also report when it is idle. The idle report marks
+    /// the end of the work more reliably than the `result` line does. After a `result` line, a sub-agent (a helper that Claude
+    /// Code has started) can still deliver its findings and so begin another turn.
+    awaits_idle_report: bool,
     /// The error of the last `result` line.
     error: Option<String>,
 }
 
-impl Dialogue for Stream {
+impl Dialogue for StreamJsonDialogue {
     fn begin(&mut self) -> Vec<Effect> {
         vec![Effect::send(
             &json!({"type": "control_request", "request_id": "begin", "request": {"subtype": "initialize"}}),
@@ -36,46 +41,60 @@ impl Dialogue for Stream {
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {
         match (line["type"].text(), line["subtype"].text()) {
             ("control_response", _) if line["response"]["request_id"] == "begin" => vec![Effect::Ready(None)],
-            ("control_request", _) => vec![question(line)],
+            ("control_request", _) => vec![handle_control_request(line)],
+            // Claude Code no longer needs the answer to an earlier `control_request`, so the question to the user is withdrawn.
             ("control_cancel_request", _) => vec![Effect::Withdraw(line["request_id"].clone())],
-            ("system", "init") => Vec::from_iter(line["session_id"].name().map(Effect::SetConversationId)),
+            ("system", "init") => {
+                Vec::from_iter(line["session_id"].as_identifier().map(Effect::SetConversationId))
+            }
             ("system", "session_state_changed") if line["state"] != "idle" => {
-                self.reports_state = true;
+                self.awaits_idle_report = true;
                 vec![Effect::Busy(Activity::Working)]
             }
-            ("system", "session_state_changed") if std::mem::take(&mut self.reports_state) => {
+            // The new state is `idle`. This ends the turn only if Claude Code had reported being busy.
+            ("system", "session_state_changed") if std::mem::take(&mut self.awaits_idle_report) => {
                 vec![Effect::Ready(self.error.take())]
             }
+            // A request to the language model has failed, and Claude Code waits before it tries again.
             ("system", "api_retry") => {
-                let delay = line["retry_delay_ms"].count();
-                let until_ms = status::parse_ms(line["written_at"].text()).map(|at| at + delay);
+                let delay_ms = line["retry_delay_ms"].as_count();
+                let until_ms = status::parse_timestamp_ms(line["written_at"].text())
+                    .map(|written_at_ms| written_at_ms + delay_ms);
                 let text = format!(
                     "The request failed ({}). Next try in {} s.",
                     line["error"].text(),
-                    delay.div_ceil(1000)
+                    delay_ms.div_ceil(1000)
                 );
                 vec![Effect::note(&text), Effect::Busy(Activity::Throttled { until_ms })]
             }
             ("conversation_reset", _) => vec![Effect::note("A new conversation begins.")],
             // A message with an error is skipped, because the `result` line repeats the error.
             ("assistant" | "user", _) if line["error"].is_null() => {
-                let all = transcript::content(line).into_iter().filter(|entry| entry.role != "person");
-                let is_main_thread = line["parent_tool_use_id"].is_null();
-                let shown =
-                    all.map(|entry| Effect::Show(if is_main_thread { entry } else { entry.of_sub_agent() }));
-                shown.chain(self.reports_state.then_some(Effect::Busy(Activity::Working))).collect()
+                // The user's own messages have the role `person`, and are not shown again.
+                let entries =
+                    transcript::message_entries(line).into_iter().filter(|entry| entry.role != "person");
+                let is_main_conversation = line["parent_tool_use_id"].is_null();
+                let show_effects = entries.map(|entry| {
+                    Effect::Show(if is_main_conversation { entry } else { entry.into_sub_agent_entry() })
+                });
+                // A message shows that Claude Code is working, for example after it was throttled.
+                show_effects
+                    .chain(self.awaits_idle_report.then_some(Effect::Busy(Activity::Working)))
+                    .collect()
             }
             ("result", subtype) => {
-                let reasons =
+                // If the turn failed, the first of these texts that is not empty becomes the error.
+                let error_texts =
                     [line["result"].content_text(), line["errors"].content_text(), subtype.to_owned()];
                 self.error =
-                    reasons.into_iter().find(|reason| line["is_error"] == true && !reason.is_empty());
-                let mut effects = Vec::from_iter(line["session_id"].name().map(Effect::SetConversationId));
+                    error_texts.into_iter().find(|text| line["is_error"] == true && !text.is_empty());
+                let mut effects =
+                    Vec::from_iter(line["session_id"].as_identifier().map(Effect::SetConversationId));
                 effects.extend(
                     line.get("structured_output")
-                        .map(|it| Effect::Show(TranscriptEntry::new("agent", &it.to_string()))),
+                        .map(|output| Effect::Show(TranscriptEntry::new("agent", &output.to_string()))),
                 );
-                effects.extend((!self.reports_state).then(|| Effect::Ready(self.error.take())));
+                effects.extend((!self.awaits_idle_report).then(|| Effect::Ready(self.error.take())));
                 effects
             }
             _ => Vec::new(),
@@ -86,30 +105,47 @@ impl Dialogue for Stream {
         true
     }
 
+    /// Sends the user's `answers` to a question. `line` is the `control_request` that asked it.
     fn answer(&mut self, line: &Value, answers: &[String]) -> Vec<Effect> {
         let request = &line["request"];
-        let (tool, rules) = (request["tool_name"].text(), &request["permission_suggestions"]);
-        let decision = asks::decision(tool, &request["input"], rules, answers);
-        vec![respond(&json!({"subtype": "success", "request_id": line["request_id"], "response": decision}))]
+        let (tool, suggested_rules) = (request["tool_name"].text(), &request["permission_suggestions"]);
+        let decision = permission_requests::build_decision(tool, &request["input"], suggested_rules, answers);
+        vec![control_response(
+            &json!({"subtype": "success", "request_id": line["request_id"], "response": decision}),
+        )]
     }
 }
 
-fn respond(response: &Value) -> Effect {
+fn control_response(response: &Value) -> Effect {
     Effect::send(&json!({"type": "control_response", "response": response}))
 }
 
-fn question(line: &Value) -> Effect {
+/// Turns Claude Code's request to use a tool into a question for the user. Any other kind of request is answered with an error.
+fn handle_control_request(line: &Value) -> Effect {
     let (id, request) = (line["request_id"].clone(), &line["request"]);
+    // A question has one part for each thing that the user must answer.
     let parts = match (request["subtype"].text(), request["tool_name"].text()) {
-        ("can_use_tool", CHOICE) => request["input"]["questions"].list().iter().map(Part::choice).collect(),
+        ("can_use_tool", MULTIPLE_CHOICE_TOOL) => {
+            request["input"]["questions"].list().iter().map(Part::choice).collect()
+        }
         ("can_use_tool", tool) => {
-            let asked = asks::parts(tool, &request["input"], &request["permission_suggestions"]);
-            asked
+            let questions = permission_requests::questions_for_request(
+                tool,
+                &request["input"],
+                &request["permission_suggestions"],
+            );
+            questions
                 .into_iter()
-                .map(|asked| Part::permission(&readable::describe_call(tool, &request["input"]), asked))
+                .map(|question| {
+                    Part::permission(&transcript_text::describe_call(tool, &request["input"]), question)
+                })
                 .collect()
         }
-        _ => return respond(&json!({"subtype": "error", "request_id": id, "error": "Not supported"})),
+        _ => {
+            return control_response(
+                &json!({"subtype": "error", "request_id": id, "error": "Not supported"}),
+            );
+        }
     };
     Effect::Ask(Question { id, request: line.clone(), parts })
 }

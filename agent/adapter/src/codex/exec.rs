@@ -1,17 +1,19 @@
-//! Runs Codex as a task, through the events of `codex exec --json`. That command reads one message from stdin, asks no questions in
-//! its output, and exits when the work is done.
+//! Drives the coding agent Codex in its non-interactive mode, `codex exec --json`. That command reads one message from stdin,
+//! prints one JSON event per line, and exits when the work is done. It never asks the user a question.
 
 use serde_json::Value;
 
-use super::transcript::{completed, error, started};
+use super::transcript::{entry_for_completed_item, entry_for_started_item, error_text};
 use crate::Activity;
 use crate::dialogue::{Dialogue, Effect};
-use crate::readable::LenientJson;
+use crate::transcript_text::LenientJson;
 
-pub(super) struct Exec;
+/// Translates the events that `codex exec` prints into [`Effect`]s for the caller to carry out.
+pub(super) struct ExecDialogue;
 
-impl Dialogue for Exec {
+impl Dialogue for ExecDialogue {
     fn begin(&mut self) -> Vec<Effect> {
+        // `Ready` means that Codex can take a message. It holds the error, if any, from the work on the previous message.
         vec![Effect::Ready(None)]
     }
 
@@ -20,24 +22,31 @@ impl Dialogue for Exec {
     }
 
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {
-        let working = |entry: Option<_>| {
+        // An entry is one piece of the conversation, in the form in which it is shown to the user.
+        let show_and_mark_working = |entry: Option<_>| {
             entry.map(Effect::Show).into_iter().chain([Effect::Busy(Activity::Working)]).collect()
         };
+        // In Codex's terms, a thread is a conversation, a turn is the work on one message, and an item is one step of that work.
         match line["type"].text() {
-            "thread.started" => Vec::from_iter(line["thread_id"].name().map(Effect::SetConversationId)),
-            "item.started" => working(started(&line["item"])),
-            "item.completed" => working(completed(&line["item"])),
+            "thread.started" => {
+                Vec::from_iter(line["thread_id"].as_identifier().map(Effect::SetConversationId))
+            }
+            "item.started" => show_and_mark_working(entry_for_started_item(&line["item"])),
+            "item.completed" => show_and_mark_working(entry_for_completed_item(&line["item"])),
+            // Codex is retrying its connection to the model provider. That is reported in the same way as waiting for a rate
+            // limit, with an unknown end.
             "error" if line["message"].text().starts_with("Reconnecting") => {
                 vec![
                     Effect::note(line["message"].text()),
                     Effect::Busy(Activity::Throttled { until_ms: None }),
                 ]
             }
-            "turn.completed" | "turn.failed" => vec![Effect::Ready(error(&line["error"]))],
+            "turn.completed" | "turn.failed" => vec![Effect::Ready(error_text(&line["error"]))],
             _ => Vec::new(),
         }
     }
 
+    /// Codex exits after one message, so it must be started again for the next.
     fn takes_one_message(&self) -> bool {
         true
     }

@@ -1,144 +1,190 @@
-//! Builds the command line that starts Codex in one of three modes: with its own screen (terminal), as `codex exec` (task), or as
-//! `codex app-server` (chat). All settings are passed with `-c`, so the user's `config.toml` stays unchanged.
+//! Builds the command line that starts the coding agent Codex in one of three modes: with its interactive interface (terminal),
+//! as `codex exec` (task), or as `codex app-server` (chat).
+//!
+//! All settings are passed with `-c`, so the user's `config.toml` stays unchanged.
+//!
+//! The user's own command line is parsed into [`Arguments`]. Its methods take option names as one string, separated by spaces,
+//! and the `remove_*` methods return what they have removed. The result of the planning is a [`Launch`].
 
 use serde_json::{Value, json};
 
-use super::{EXEC, GRAMMAR, configuration, exec::Exec, provider, server::Server, status};
+use super::{
+    EXEC_SUBCOMMANDS, GRAMMAR, exec::ExecDialogue, provider, read_config_toml, server::AppServerDialogue,
+    status,
+};
 use crate::adapter::{Host, Launch};
 use crate::arguments::Arguments;
-use crate::questions::{digest, hook};
+use crate::questions::{hook, sha256_hex};
 use crate::{Mode, Start, files};
 
-const EXEC_ONLY: &str = "--skip-git-repo-check --trust --color --json --experimental-json -o --output-last-message --output-schema";
-const TERMINAL_ONLY: &str = "--no-alt-screen --no-daemon";
+const EXEC_ONLY_OPTIONS: &str = "--skip-git-repo-check --trust --color --json --experimental-json -o --output-last-message --output-schema";
+const TERMINAL_ONLY_OPTIONS: &str = "--no-alt-screen --no-daemon";
 
-pub(super) fn plan(start: &Start, host: &Host) -> Launch {
+/// Decides how to start Codex. `start` is what the user asked for. `host` describes this machine and any earlier conversation:
+/// `host.resume` is the id of the conversation to resume, if there is one.
+pub(super) fn plan_launch(start: &Start, host: &Host) -> Launch {
     let mut user_args = GRAMMAR.parse(&start.command);
-    let typed =
-        user_args.words.get(usize::from(user_args.has_subcommand(0, EXEC))).filter(|prompt| *prompt != "-");
-    let mut launch = Launch { message: host.first_message(typed, start), ..Launch::default() };
+    // The prompt is the first positional argument, not counting the subcommand `exec`. A `-` stands for stdin and is not a
+    // prompt.
+    let typed_prompt = user_args
+        .positionals
+        .get(usize::from(user_args.has_subcommand(0, EXEC_SUBCOMMANDS)))
+        .filter(|prompt| *prompt != "-");
+    // `message` is the first message that Codex is to receive after this start.
+    let mut launch = Launch { message: host.first_message(typed_prompt, start), ..Launch::default() };
     if host.has_conversation {
-        // The images belong to the first prompt, which an earlier run has sent.
-        user_args.take("-i --image");
+        // Images given with `-i` are attached to the first prompt, which an earlier run has already sent.
+        user_args.remove_options("-i --image");
     }
-    user_args.take(if start.mode == Mode::Terminal { EXEC_ONLY } else { TERMINAL_ONLY });
+    user_args.remove_options(if start.mode == Mode::Terminal {
+        EXEC_ONLY_OPTIONS
+    } else {
+        TERMINAL_ONLY_OPTIONS
+    });
     match start.mode {
-        Mode::Terminal => launch.add(host.resume.as_ref().map(|_| "resume")),
+        Mode::Terminal => launch.add_arguments(host.resume.as_ref().map(|_| "resume")),
         Mode::Task => {
-            launch.arguments = user_args.take("-a --ask-for-approval --search");
-            launch.add(["exec"]);
+            // These options are moved in front of the subcommand.
+            launch.arguments = user_args.remove_options("-a --ask-for-approval --search");
+            launch.add_arguments(["exec"]);
         }
-        Mode::Chat => launch.add(["app-server"]),
+        Mode::Chat => launch.add_arguments(["app-server"]),
     }
-    configure(start, host, &user_args, &mut launch);
+    add_settings(start, host, &user_args, &mut launch);
     match start.mode {
         Mode::Terminal => {
-            launch.add(user_args.typed().chain(["--"]).chain(host.resume.as_deref()));
+            launch.add_arguments(user_args.option_words().chain(["--"]).chain(host.resume.as_deref()));
             launch.arguments.extend(launch.message.take());
         }
-        Mode::Task => task(host, user_args, &mut launch),
-        Mode::Chat => chat(host, user_args, &mut launch),
+        Mode::Task => add_task_arguments(host, user_args, &mut launch),
+        Mode::Chat => add_chat_arguments(host, user_args, &mut launch),
     }
     launch
 }
 
-fn task(host: &Host, mut user_args: Arguments, launch: &mut Launch) {
-    let wants_json_output = !user_args.take("--json --experimental-json").is_empty();
-    user_args.take("--skip-git-repo-check");
-    // Without `-C`, a resumed conversation would work in the directory that it had on its last host.
-    if !user_args.has("-C --cd") {
-        launch.add(["-C", "."]);
+fn add_task_arguments(host: &Host, mut user_args: Arguments, launch: &mut Launch) {
+    let wants_json_output = !user_args.remove_options("--json --experimental-json").is_empty();
+    user_args.remove_options("--skip-git-repo-check");
+    // A conversation can be resumed on another machine. Without `-C`, Codex would then use the working directory that it had on
+    // the previous machine.
+    if !user_args.has_option("-C --cd") {
+        launch.add_arguments(["-C", "."]);
     }
-    launch.add(user_args.typed().chain(["--skip-git-repo-check", "--json"]));
+    launch.add_arguments(user_args.option_words().chain(["--skip-git-repo-check", "--json"]));
     match &host.resume {
-        Some(id) => launch.add(["resume", "--", id]),
-        None => launch.add(["--"]),
+        Some(id) => launch.add_arguments(["resume", "--", id]),
+        None => launch.add_arguments(["--"]),
     }
-    let argument = launch.message.take_if(|_| wants_json_output);
-    launch.no_stdin = argument.is_some();
-    launch.add([argument.as_deref().unwrap_or("-")]);
+    // If the user asked for JSON, Codex's output is passed through unchanged, and the prompt must be an argument. Otherwise the
+    // `dialogue` (the code that talks to Codex) sends the prompt on stdin (`-`) and reads the JSON events.
+    let prompt_argument = launch.message.take_if(|_| wants_json_output);
+    launch.no_stdin = prompt_argument.is_some();
+    launch.add_arguments([prompt_argument.as_deref().unwrap_or("-")]);
     if !wants_json_output {
-        launch.dialogue = Some(Box::new(Exec));
+        launch.dialogue = Some(Box::new(ExecDialogue));
     }
 }
 
-/// `codex app-server` takes as parameters of the conversation (which Codex calls a thread) what the other modes take as options.
-fn chat(host: &Host, mut user_args: Arguments, launch: &mut Launch) {
+/// `codex app-server` lacks most command-line options of the other modes. This function turns the user's options into parameters
+/// of the conversation, which Codex calls a thread.
+fn add_chat_arguments(host: &Host, mut user_args: Arguments, launch: &mut Launch) {
+    // `trusted_dirs` are the directories in which the user asked Codex to work.
     let mut thread = json!({
-        "cwd": user_args.take_value("-C --cd").as_ref().or_else(|| host.trusted.first()),
-        "model": user_args.take_value("-m --model"),
-        "sandbox": user_args.take_value("-s --sandbox"),
-        "approvalPolicy": user_args.take_value("-a --ask-for-approval"),
+        "cwd": user_args.remove_option_value("-C --cd").as_ref().or_else(|| host.trusted_dirs.first()),
+        "model": user_args.remove_option_value("-m --model"),
+        "sandbox": user_args.remove_option_value("-s --sandbox"),
+        "approvalPolicy": user_args.remove_option_value("-a --ask-for-approval"),
     });
-    if !user_args.take("--dangerously-bypass-approvals-and-sandbox --yolo").is_empty() {
+    if !user_args.remove_options("--dangerously-bypass-approvals-and-sandbox --yolo").is_empty() {
         thread["sandbox"] = "danger-full-access".into();
         thread["approvalPolicy"] = "never".into();
     }
-    if !user_args.take("--approve-for-me").is_empty() {
+    if !user_args.remove_options("--approve-for-me").is_empty() {
         thread["approvalsReviewer"] = "auto_review".into();
     }
-    if !user_args.take("--search").is_empty() {
-        launch.add(["-c", "web_search=live"]);
+    if !user_args.remove_options("--search").is_empty() {
+        launch.add_arguments(["-c", "web_search=live"]);
     }
-    user_args.take("--skip-git-repo-check");
-    launch.arguments.extend(user_args.take("-c --config --enable --disable --strict-config"));
+    user_args.remove_options("--skip-git-repo-check");
+    launch.arguments.extend(user_args.remove_options("-c --config --enable --disable --strict-config"));
     for option in user_args.options {
         launch
-            .notes
+            .warnings
             .push(format!("a chat with Codex ignores {}. Use `-c KEY=VALUE`, or a terminal.", option.name));
     }
-    launch.dialogue = Some(Box::new(Server::new(thread, host.resume.clone())));
+    launch.dialogue = Some(Box::new(AppServerDialogue::new(thread, host.resume.clone())));
 }
 
 /// Quotes text for a `-c` setting. A JSON string is also a valid TOML string.
-pub(super) fn quoted(text: &str) -> Value {
+pub(super) fn toml_string(text: &str) -> Value {
     text.into()
 }
 
-fn configure(start: &Start, host: &Host, user_args: &Arguments, launch: &mut Launch) {
-    let user_config = configuration(&start.dir, host.read);
-    let trusted: Vec<_> =
-        host.trusted.iter().map(|it| format!("{}={{trust_level=\"trusted\"}}", quoted(it))).collect();
+/// Adds all `-c` settings to `launch`.
+fn add_settings(start: &Start, host: &Host, user_args: &Arguments, launch: &mut Launch) {
+    // `start.dir` is Codex's home directory for this conversation. `host.read` is a function that reads a file.
+    let user_config = read_config_toml(&start.dir, host.read);
+    // Marking the working directories as trusted keeps Codex from asking the user about them.
+    let trusted_directories: Vec<_> = host
+        .trusted_dirs
+        .iter()
+        .map(|dir| format!("{}={{trust_level=\"trusted\"}}", toml_string(dir)))
+        .collect();
     let mut settings = vec![
-        // Codex's daemon would run the session outside the runner, where Stratavore could not stop it.
+        // Codex's daemon would run Codex's work outside the process tree that Stratavore controls, so Stratavore could not stop
+        // it.
         "features.daemon_auto_start=false".to_owned(),
         "check_for_update_on_startup=false".to_owned(),
         "tui.resume_cwd=current".to_owned(),
-        format!("projects={{{}}}", trusted.join(",")),
+        format!("projects={{{}}}", trusted_directories.join(",")),
     ];
-    settings.extend(start.model.as_ref().map(|model| format!("model={}", quoted(model))));
-    let mentioned = |key| user_args.typed().any(|word| word.contains(key));
+    settings.extend(start.model.as_ref().map(|model| format!("model={}", toml_string(model))));
+    let user_args_mention = |key| user_args.option_words().any(|word| word.contains(key));
+    // In a terminal, Stratavore reads Codex's log file to learn whether Codex waits for a person or for a retry.
+    // `status::LOG_FILTER` makes Codex log those events.
     if start.mode == Mode::Terminal {
-        let filter = (host.env)("RUST_LOG");
-        settings.push(format!("log_dir={}", quoted(&files::path_string(&start.dir, crate::status::FOLDER))));
-        launch.env.push(("RUST_LOG", format!("{},{}", filter.as_deref().unwrap_or("error"), status::FILTER)));
-        // The commands that Codex runs must not inherit this log filter.
-        if filter.is_none()
+        let user_log_filter = (host.env)("RUST_LOG");
+        settings.push(format!(
+            "log_dir={}",
+            toml_string(&files::join_to_string(&start.dir, crate::status::RUN_FOLDER))
+        ));
+        launch.env.push((
+            "RUST_LOG",
+            format!("{},{}", user_log_filter.as_deref().unwrap_or("error"), status::LOG_FILTER),
+        ));
+        // The commands that Codex runs should not inherit this `RUST_LOG`. However, if the user has set `RUST_LOG` or Codex's
+        // `shell_environment_policy`, excluding the variable would override the user's choice.
+        if user_log_filter.is_none()
             && !user_config.contains("shell_environment_policy")
-            && !mentioned("shell_environment_policy")
+            && !user_args_mention("shell_environment_policy")
         {
             settings.push("shell_environment_policy.exclude=[\"RUST_LOG\"]".to_owned());
         }
     }
-    settings
-        .extend(hook::handler(start).map(|handler| hook_settings(&handler, start.mode)).unwrap_or_default());
-    settings.extend(provider::settings(start, host, user_args, &user_config, launch));
-    launch.add(settings.iter().flat_map(|setting| ["-c", setting]));
+    settings.extend(
+        hook::settings_entry(start).map(|handler| hook_settings(&handler, start.mode)).unwrap_or_default(),
+    );
+    // These settings select the provider of the language model.
+    settings.extend(provider::configure_provider(start, host, user_args, &user_config, launch));
+    launch.add_arguments(settings.iter().flat_map(|setting| ["-c", setting]));
 }
 
-/// A hook through which a request of Codex reaches the inbox, the cluster's list of everything that waits for a person.
+/// A command that Codex runs when a certain event occurs. Through these hooks, Codex's questions and permission requests reach
+/// the inbox, the cluster's list of everything that waits for a person.
 struct Hook {
     event: &'static str,
     /// The event as Codex spells it in its list of trusted hooks.
     trust_key: &'static str,
-    /// The only tool that triggers the hook.
+    /// If set, only this tool triggers the hook.
     tool: Option<&'static str>,
-    /// Codex does not wait for the hook.
+    /// Whether Codex continues without waiting for the hook.
     in_background: bool,
     modes: &'static [Mode],
 }
 
-/// In a chat, the requests that Codex waits for come as JSON-RPC calls, and need no hook.
+/// The hooks that Stratavore installs. `Stop` is the event at the end of Codex's reply.
+///
+/// A chat needs no hooks for questions that block Codex, because `codex app-server` sends those as JSON-RPC calls.
 const HOOKS: [Hook; 4] = [
     Hook {
         event: "PermissionRequest",
@@ -164,10 +210,13 @@ const HOOKS: [Hook; 4] = [
     Hook { event: "Stop", trust_key: "stop", tool: None, in_background: true, modes: &[Mode::Terminal] },
 ];
 
-/// The settings that define the hooks of a mode and mark them as trusted. Codex runs a hook only if its settings have the hash of the
-/// hook's definition. Codex's option that trusts all hooks would run those of the repository, too.
+/// Returns the settings that define the hooks of a mode and mark them as trusted. `handler` describes the command that every hook
+/// runs.
+///
+/// Codex trusts a hook only if the setting `hooks.state` contains the hash of the hook's definition. Codex also has an option to
+/// trust all hooks. That option is not used, because Codex would then also run hooks that the repository defines.
 fn hook_settings(handler: &Value, mode: Mode) -> Vec<String> {
-    let (mut settings, mut trusted) = (Vec::new(), Vec::new());
+    let (mut settings, mut trusted_hashes) = (Vec::new(), Vec::new());
     for Hook { event, trust_key, tool, in_background, .. } in
         HOOKS.iter().filter(|hook| hook.modes.contains(&mode))
     {
@@ -175,19 +224,21 @@ fn hook_settings(handler: &Value, mode: Mode) -> Vec<String> {
         handler["statusMessage"] = "waits for an answer in `stratavore inbox`".into();
         handler["async"] = (*in_background).into();
         let fields = handler.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={value}"));
-        let mut group = format!("hooks=[{{{}}}]", fields.collect::<Vec<_>>().join(","));
+        let mut definition_toml = format!("hooks=[{{{}}}]", fields.collect::<Vec<_>>().join(","));
         let mut definition = json!({"event_name": trust_key, "hooks": [handler]});
         if let Some(tool) = tool {
             definition["matcher"] = format!("^{tool}$").into();
-            group += &format!(",matcher={}", definition["matcher"]);
+            definition_toml += &format!(",matcher={}", definition["matcher"]);
         }
         definition.sort_all_objects();
-        let hash = digest(definition.to_string());
-        settings.push(format!("hooks.{event}=[{{{group}}}]"));
-        trusted.push(format!(
+        let hash = sha256_hex(definition.to_string());
+        settings.push(format!("hooks.{event}=[{{{definition_toml}}}]"));
+        // Codex identifies a hook by where it is defined. `/<session-flags>/config.toml` stands for the `-c` options, and `0:0`
+        // is the hook's position among those of its event.
+        trusted_hashes.push(format!(
             "\"/<session-flags>/config.toml:{trust_key}:0:0\"={{trusted_hash=\"sha256:{hash}\"}}"
         ));
     }
-    settings.push(format!("hooks.state={{{}}}", trusted.join(",")));
+    settings.push(format!("hooks.state={{{}}}", trusted_hashes.join(",")));
     settings
 }

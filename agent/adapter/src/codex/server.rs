@@ -1,54 +1,71 @@
-//! Runs Codex as a chat, by speaking JSON-RPC with `codex app-server`. Unlike `codex exec`, the server can ask questions. Codex
-//! calls a conversation a thread, and each message, command or edit in it an item.
+//! Runs the coding agent Codex as a chat (lines of text instead of its own screen), by speaking JSON-RPC with `codex app-server`.
+//! Unlike `codex exec`, the server can ask the user questions. Codex calls a conversation a *thread*, and each message, command
+//! or edit in a thread an *item*. A *turn* is one message from the user and all that Codex does in response.
+//!
+//! There is no I/O here: the methods return [`Effect`]s, which the caller carries out.
 
 use serde_json::{Value, json};
 
 use super::questions::ANSWER_PREFIX;
-use super::transcript::{completed, error, started};
+use super::transcript::{entry_for_completed_item, entry_for_started_item, error_text};
 use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
-use crate::readable::{self, LenientJson};
+use crate::transcript_text::{self, LenientJson};
 use crate::{Activity, questions};
 
-const CHOICE: &str = "item/tool/requestUserInput";
-const PERMISSIONS: &str = "item/permissions/requestApproval";
+const MULTIPLE_CHOICE_METHOD: &str = "item/tool/requestUserInput";
+const EXTRA_PERMISSIONS_METHOD: &str = "item/permissions/requestApproval";
 
-pub(super) struct Server {
+/// The client's side of the exchange with `codex app-server`.
+pub(super) struct AppServerDialogue {
     /// The parameters for starting or resuming the thread.
-    settings: Value,
-    thread: Option<String>,
+    thread_params: Value,
+    thread_id: Option<String>,
     in_turn: bool,
-    /// The id of the last turn.
-    turn: Value,
-    /// The item that started last. A request to approve an edit does not name the files, so they are taken from here.
-    last_item: Value,
+    /// The id of the turn that started last.
+    turn_id: Value,
+    /// The item that started last. When Codex asks for approval of an edit, its request does not name the files, so they are
+    /// taken from this item.
+    last_started_item: Value,
 }
 
-impl Server {
-    pub(super) fn new(settings: Value, thread: Option<String>) -> Server {
-        Server { settings, thread, in_turn: false, turn: Value::Null, last_item: Value::Null }
+impl AppServerDialogue {
+    pub(super) fn new(thread_params: Value, thread_id: Option<String>) -> AppServerDialogue {
+        AppServerDialogue {
+            thread_params,
+            thread_id,
+            in_turn: false,
+            turn_id: Value::Null,
+            last_started_item: Value::Null,
+        }
     }
 
     fn open_thread(&self) -> Effect {
-        let Some(id) = &self.thread else { return Effect::call("thread/start", &self.settings) };
-        let mut settings = self.settings.clone();
-        settings["threadId"] = id.as_str().into();
-        settings["excludeTurns"] = true.into();
-        Effect::call("thread/resume", &settings)
+        let Some(id) = &self.thread_id else {
+            return Effect::rpc_request("thread/start", &self.thread_params);
+        };
+        let mut thread_params = self.thread_params.clone();
+        thread_params["threadId"] = id.as_str().into();
+        // Codex need not list the thread's earlier turns in its response.
+        thread_params["excludeTurns"] = true.into();
+        Effect::rpc_request("thread/resume", &thread_params)
     }
 
     fn on_response(&mut self, line: &Value) -> Vec<Effect> {
-        match (line["id"].text(), error(&line["error"])) {
+        // Each request is sent with its method name as its id, so a response's id says which method it answers.
+        match (line["id"].text(), error_text(&line["error"])) {
             ("initialize", None) => vec![Effect::send(&json!({"method": "initialized"})), self.open_thread()],
             ("thread/start" | "thread/resume", None) => {
-                self.thread = line["result"]["thread"]["id"].name();
-                self.thread
+                // `Effect::Ready` below means that Codex can take the next message. It holds the error if a turn has failed.
+                self.thread_id = line["result"]["thread"]["id"].as_identifier();
+                self.thread_id
                     .clone()
                     .map(Effect::SetConversationId)
                     .into_iter()
                     .chain([Effect::Ready(None)])
                     .collect()
             }
-            // The turn may have ended just before it was interrupted.
+            // Other successful responses need no action. A failed interrupt is ignored too, because the turn might have ended
+            // just before the interrupt arrived.
             (_, None) | ("turn/interrupt", _) => Vec::new(),
             ("turn/start" | "thread/compact/start", error) => vec![Effect::Ready(error)],
             (_, Some(error)) => vec![Effect::Abort(format!("Codex cannot open the conversation: {error}"))],
@@ -57,79 +74,88 @@ impl Server {
 
     fn on_request(&self, line: &Value) -> Effect {
         let params = &line["params"];
-        let part = |call: &str, tool, input: &Value| {
-            vec![Part::permission(call, questions::Question::permission(tool, input, true))]
+        // A question consists of parts that the user answers one by one. A request for permission has a single part.
+        let permission_parts = |description: &str, tool, input: &Value| {
+            // Offer the answer "always" in addition to "allow" and "deny".
+            let offers_always = true;
+            vec![Part::permission(description, questions::Question::permission(tool, input, offers_always))]
         };
         let parts = match line["method"].text() {
             "item/commandExecution/requestApproval" => {
                 let command = params["command"].text();
-                let mut input = json!({"command": script(command).as_deref().unwrap_or(command)});
+                let mut input = json!({"command": extract_script(command).as_deref().unwrap_or(command)});
                 for key in ["cwd", "reason", "additionalPermissions", "networkApprovalContext"] {
                     input[key] = params[key].clone();
                 }
-                part(&readable::describe_call("Shell", params), "Bash", &input)
+                // "Shell" is the name that the user sees. `Bash` is the name that rules for automatic approval match. It is the
+                // same for every coding agent, so that one rule covers them all.
+                permission_parts(&transcript_text::describe_call("Shell", params), "Bash", &input)
             }
             "item/fileChange/requestApproval" => {
-                let changes = self.last_item["changes"].list();
-                let joined = |key: &str| {
+                let changes = self.last_started_item["changes"].list();
+                let join_field = |key: &str| {
                     changes.iter().map(|change| change[key].text()).collect::<Vec<_>>().join("\n")
                 };
-                let moves = changes.iter().filter_map(|change| change["kind"]["move_path"].as_str());
-                let paths = moves.fold(joined("path"), |paths, to| format!("{paths}\n{to}"));
-                let call = started(&self.last_item).unwrap_or_default().text;
-                part(&call, "Edit", &json!({"path": paths, "diff": joined("diff")}))
+                let move_targets = changes.iter().filter_map(|change| change["kind"]["move_path"].as_str());
+                let paths = move_targets.fold(join_field("path"), |paths, to| format!("{paths}\n{to}"));
+                let description = entry_for_started_item(&self.last_started_item).unwrap_or_default().text;
+                permission_parts(&description, "Edit", &json!({"path": paths, "diff": join_field("diff")}))
             }
-            PERMISSIONS => part(
-                &readable::describe_call("Access", &params["permissions"]),
+            EXTRA_PERMISSIONS_METHOD => permission_parts(
+                &transcript_text::describe_call("Access", &params["permissions"]),
                 "Access",
                 &params["permissions"],
             ),
-            CHOICE => params["questions"].list().iter().map(Part::choice).collect(),
+            MULTIPLE_CHOICE_METHOD => params["questions"].list().iter().map(Part::choice).collect(),
             _ => return Effect::unknown_method(line),
         };
         Effect::Ask(Question { id: line["id"].clone(), request: line.clone(), parts })
     }
 
     fn on_notification(&mut self, method: &str, params: &Value) -> Vec<Effect> {
-        let is_main_thread = params["threadId"].as_str() == self.thread.as_deref();
+        // Any other thread belongs to a sub-agent, a helper that Codex has started.
+        let is_main_thread = params["threadId"].as_str() == self.thread_id.as_deref();
         let entry = match method {
+            // Codex no longer needs the answer to a question that it asked.
             "serverRequest/resolved" => return vec![Effect::Withdraw(params["requestId"].clone())],
             "turn/completed" if is_main_thread => {
                 self.in_turn = false;
-                return vec![Effect::Ready(error(&params["turn"]["error"]))];
+                return vec![Effect::Ready(error_text(&params["turn"]["error"]))];
             }
             "error" if is_main_thread && params["willRetry"] == true => {
                 let text = ["message", "additionalDetails"].map(|key| params["error"][key].text()).join(" ");
                 return vec![Effect::note(&text), Effect::Busy(Activity::Throttled { until_ms: None })];
             }
             "turn/started" if is_main_thread => {
-                (self.in_turn, self.turn) = (true, params["turn"]["id"].clone());
+                (self.in_turn, self.turn_id) = (true, params["turn"]["id"].clone());
                 None
             }
-            "item/started" => {
-                started(&params["item"]).inspect(|_| self.last_item.clone_from(&params["item"]))
-            }
-            "item/completed" => completed(&params["item"])
+            "item/started" => entry_for_started_item(&params["item"])
+                .inspect(|_| self.last_started_item.clone_from(&params["item"])),
+            // The user's messages (role `person`) were already shown when they were sent. The exception is a message that starts
+            // with `ANSWER_PREFIX`. Nobody typed it into this chat: it delivers an answer that the user gave elsewhere to one of
+            // Codex's questions.
+            "item/completed" => entry_for_completed_item(&params["item"])
                 .filter(|entry| entry.role != "person" || entry.text.starts_with(ANSWER_PREFIX)),
             _ => return Vec::new(),
         };
-        let shown =
-            entry.map(|entry| Effect::Show(if is_main_thread { entry } else { entry.of_sub_agent() }));
-        // A command in the background may end after its turn.
-        shown
+        let show_effect = entry
+            .map(|entry| Effect::Show(if is_main_thread { entry } else { entry.into_sub_agent_entry() }));
+        // Report `Working` only during a turn, because a background command can complete after its turn has ended.
+        show_effect
             .into_iter()
             .chain((is_main_thread && self.in_turn).then_some(Effect::Busy(Activity::Working)))
             .collect()
     }
 }
 
-/// Extracts the script from `/bin/bash -c SCRIPT`, the form in which Codex reports every command. Returns `None` for any other
-/// form.
-fn script(command: &str) -> Option<String> {
-    let (shell, word) =
+/// Extracts the script from `/bin/bash -c SCRIPT`, the form in which Codex reports commands, and removes its shell quoting.
+/// Returns `None` for any other form.
+fn extract_script(command: &str) -> Option<String> {
+    let (shell, arguments) =
         command.strip_prefix("/usr").unwrap_or(command).strip_prefix("/bin/")?.split_once(' ')?;
-    let word = word.strip_prefix("-c ").or_else(|| word.strip_prefix("-lc "))?;
-    let (mut script, mut quote, mut rest) = (String::new(), None, word.chars());
+    let quoted_script = arguments.strip_prefix("-c ").or_else(|| arguments.strip_prefix("-lc "))?;
+    let (mut script, mut quote, mut rest) = (String::new(), None, quoted_script.chars());
     while let Some(c) = rest.next() {
         match (quote, c) {
             (None, '\'' | '"') => quote = Some(c),
@@ -145,9 +171,9 @@ fn script(command: &str) -> Option<String> {
     (quote.is_none() && ["bash", "sh", "zsh"].contains(&shell)).then_some(script)
 }
 
-impl Dialogue for Server {
+impl Dialogue for AppServerDialogue {
     fn begin(&mut self) -> Vec<Effect> {
-        vec![Effect::call(
+        vec![Effect::rpc_request(
             "initialize",
             &json!({"clientInfo": {"name": "stratavore", "version": env!("CARGO_PKG_VERSION")}}),
         )]
@@ -155,21 +181,23 @@ impl Dialogue for Server {
 
     fn send_message(&mut self, message: &str) -> Vec<Effect> {
         match message {
-            "/compact" => vec![Effect::call("thread/compact/start", &json!({"threadId": self.thread}))],
+            "/compact" => {
+                vec![Effect::rpc_request("thread/compact/start", &json!({"threadId": self.thread_id}))]
+            }
             "/clear" | "/new" => {
-                self.thread = None;
+                self.thread_id = None;
                 vec![Effect::note("A new conversation begins."), self.open_thread()]
             }
-            text => vec![Effect::call(
+            text => vec![Effect::rpc_request(
                 "turn/start",
-                &json!({"threadId": self.thread, "input": [{"type": "text", "text": text}]}),
+                &json!({"threadId": self.thread_id, "input": [{"type": "text", "text": text}]}),
             )],
         }
     }
 
     fn interrupt(&mut self) -> Vec<Effect> {
-        let params = json!({"threadId": self.thread, "turnId": self.turn});
-        Vec::from_iter(self.in_turn.then(|| Effect::call("turn/interrupt", &params)))
+        let params = json!({"threadId": self.thread_id, "turnId": self.turn_id});
+        Vec::from_iter(self.in_turn.then(|| Effect::rpc_request("turn/interrupt", &params)))
     }
 
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {
@@ -182,22 +210,24 @@ impl Dialogue for Server {
 
     fn answer(&mut self, request: &Value, answers: &[String]) -> Vec<Effect> {
         let params = &request["params"];
-        let result = match (request["method"].text(), PermissionAnswer::of(answers)) {
-            (CHOICE, _) => {
+        let result = match (request["method"].text(), PermissionAnswer::parse(answers)) {
+            (MULTIPLE_CHOICE_METHOD, _) => {
                 let pairs = params["questions"].list().iter().zip(answers);
-                json!({"answers": pairs.map(|(it, answer)| (it["id"].text(), json!({"answers": [answer]}))).collect::<Value>()})
+                let answers_by_id =
+                    pairs.map(|(question, answer)| (question["id"].text(), json!({"answers": [answer]})));
+                json!({"answers": answers_by_id.collect::<Value>()})
             }
-            (PERMISSIONS, PermissionAnswer::Once) => {
+            (EXTRA_PERMISSIONS_METHOD, PermissionAnswer::AllowOnce) => {
                 json!({"permissions": params["permissions"], "scope": "turn"})
             }
-            (PERMISSIONS, PermissionAnswer::Always) => {
+            (EXTRA_PERMISSIONS_METHOD, PermissionAnswer::AllowAlways) => {
                 json!({"permissions": params["permissions"], "scope": "session"})
             }
-            (PERMISSIONS, PermissionAnswer::No) => json!({"permissions": {}, "scope": "turn"}),
-            (_, PermissionAnswer::Once) => json!({"decision": "accept"}),
-            (_, PermissionAnswer::Always) => json!({"decision": "acceptForSession"}),
-            (_, PermissionAnswer::No) => json!({"decision": "decline"}),
+            (EXTRA_PERMISSIONS_METHOD, PermissionAnswer::Deny) => json!({"permissions": {}, "scope": "turn"}),
+            (_, PermissionAnswer::AllowOnce) => json!({"decision": "accept"}),
+            (_, PermissionAnswer::AllowAlways) => json!({"decision": "acceptForSession"}),
+            (_, PermissionAnswer::Deny) => json!({"decision": "decline"}),
         };
-        vec![Effect::reply(request, &result)]
+        vec![Effect::rpc_reply(request, &result)]
     }
 }

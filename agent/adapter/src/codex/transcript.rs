@@ -1,44 +1,58 @@
-//! Parses the lines of Codex's transcripts. It also parses items (Codex's term for a message, command or edit), which appear in the
-//! transcripts and in the output of `codex exec --json` and `codex app-server`.
+//! Parses transcripts, the JSON Lines files in which the coding agent Codex records its conversations. This module also parses
+//! *items* (Codex's term for a message, command or edit), which appear in the transcripts and in the output of `codex exec
+//! --json` and `codex app-server`.
 
 use serde_json::Value;
 
-use crate::readable::{self, LenientJson, TranscriptEntry};
 use crate::reader::Thread;
+use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 
-/// Applies one line to the state of its conversation, and returns the line's readable entries.
-pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
+/// A longer working directory is truncated.
+const CWD_BYTES_MAX: usize = 4096;
+
+/// Updates `thread`, the state of a conversation, with one line of its transcript. Returns the entries to show to the user for
+/// that line.
+pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
     let payload = &line["payload"];
     let mut entries = Vec::new();
     match (line["type"].text(), payload["type"].text()) {
-        // Only the first such line counts, because a sub-agent's transcript continues with a copy of its parent's lines.
+        // Only the first `session_meta` line counts. The transcript of a sub-agent (a helper that Codex starts) has a second one,
+        // because it includes a copy of the parent conversation's lines.
         ("session_meta", _) if thread.id.is_none() => {
-            thread.id = payload["id"].name();
+            thread.id = payload["id"].as_identifier();
             thread.provider = payload["model_provider"]
-                .name()
+                .as_identifier()
                 .filter(|name| name.chars().all(|c| c.is_alphanumeric() || "-_".contains(c)));
-            thread.cwd = readable::sanitize(payload["cwd"].text(), 4096);
+            thread.cwd = transcript_text::sanitize(payload["cwd"].text(), CWD_BYTES_MAX);
+            // `parent` is set only for a sub-agent.
             thread.parent = payload["source"]
                 .get("subagent")
-                .map(|_| payload["parent_thread_id"].name().unwrap_or_default());
+                .map(|_| payload["parent_thread_id"].as_identifier().unwrap_or_default());
         }
-        ("turn_context", _) => thread.model = payload["model"].name(),
-        ("token_usage_record", _) if payload["thread_id"].name() == thread.id => {
-            let usage = |name: &str| payload["usage"][name].count();
-            let cache = usage("cached_input_tokens") + usage("cache_write_input_tokens");
+        ("turn_context", _) => thread.model = payload["model"].as_identifier(),
+        // Count only the tokens of this conversation, not those in lines copied from a parent.
+        ("token_usage_record", _) if payload["thread_id"].as_identifier() == thread.id => {
+            let token_count = |name: &str| payload["usage"][name].as_count();
+            let cache_tokens = token_count("cached_input_tokens") + token_count("cache_write_input_tokens");
+            // The array holds the input, output and cache tokens. Codex includes the cache tokens in `input_tokens`.
             thread.count_response(
                 payload["response_id"].text(),
-                [usage("input_tokens").saturating_sub(cache), usage("output_tokens"), cache],
+                [
+                    token_count("input_tokens").saturating_sub(cache_tokens),
+                    token_count("output_tokens"),
+                    cache_tokens,
+                ],
             );
         }
-        // Codex writes an item only when it is complete. The tool call is recorded here already, so that the status can say what
-        // Codex asks permission for.
+        // Codex writes the item for a tool call only after the call has finished, but it writes this line beforehand. Remembering
+        // the call now lets the session's status name it while Codex waits for the user's permission to run it.
         ("response_item", "function_call" | "custom_tool_call") => {
-            thread.tool = readable::one_line(&call(payload))
+            thread.last_tool_call = transcript_text::one_line(&describe_tool_call(payload))
         }
+        // A task is Codex's term for a *turn*: one message from the user and all the work that follows from it.
         ("event_msg", "task_started") => thread.begin_turn(),
         ("event_msg", "task_complete") => {
-            let error = error(&payload["error"]);
+            let error = error_text(&payload["error"]);
             thread.end_turn(error.as_deref());
             entries.extend(error.as_deref().map(TranscriptEntry::note));
         }
@@ -46,9 +60,11 @@ pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
             thread.end_turn(None);
             entries.push(TranscriptEntry::note("Interrupted."));
         }
-        ("event_msg", "item_completed") => {
-            entries.extend(started(&payload["item"]).into_iter().chain(completed(&payload["item"])))
-        }
+        ("event_msg", "item_completed") => entries.extend(
+            entry_for_started_item(&payload["item"])
+                .into_iter()
+                .chain(entry_for_completed_item(&payload["item"])),
+        ),
         // Older versions of Codex write messages in this form.
         ("event_msg", "user_message") => {
             entries.push(TranscriptEntry::new("person", payload["message"].text()))
@@ -59,56 +75,61 @@ pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
         _ => {}
     }
     if thread.parent.is_some() {
-        entries.into_iter().map(TranscriptEntry::of_sub_agent).collect()
+        entries.into_iter().map(TranscriptEntry::into_sub_agent_entry).collect()
     } else {
         entries
     }
 }
 
 /// Describes a tool call. Its input is JSON or JavaScript; in both, a shell command is the quoted value of `cmd`.
-fn call(payload: &Value) -> String {
+fn describe_tool_call(payload: &Value) -> String {
     let input = payload.get("input").unwrap_or_else(|| &payload["arguments"]).text();
-    let rest = input.split_once("cmd\":").or_else(|| input.split_once("cmd:")).map_or("", |(_, rest)| rest);
-    match serde_json::Deserializer::from_str(rest).into_iter::<String>().next() {
+    let after_cmd_key =
+        input.split_once("cmd\":").or_else(|| input.split_once("cmd:")).map_or("", |(_, rest)| rest);
+    match serde_json::Deserializer::from_str(after_cmd_key).into_iter::<String>().next() {
         Some(Ok(command)) => format!("Shell: {command}"),
         _ => format!("{}: {input}", payload["name"].text()),
     }
 }
 
-/// The text of an error. Codex's message may be the whole JSON body of the API's response, in which case the inner message is
-/// returned.
-pub(super) fn error(error: &Value) -> Option<String> {
+/// Returns the text of an error. Codex's message is sometimes the whole JSON body of the model provider's response, in which case
+/// the message inside that body is returned.
+pub(super) fn error_text(error: &Value) -> Option<String> {
     let message = error["message"].as_str()?;
     let body: Value = serde_json::from_str(message).unwrap_or_default();
     Some(body["error"]["message"].as_str().unwrap_or(message).to_owned())
 }
 
-/// The type of an item in lower case without underscores, because the transcript, `codex exec` and the server spell it differently.
-fn kind(item: &Value) -> String {
+/// Returns the item's type in lower case and without underscores, because transcripts, `codex exec` and `codex app-server` spell
+/// the types differently.
+fn normalized_type(item: &Value) -> String {
     item["type"].text().replace('_', "").to_lowercase()
 }
 
-/// The entry to show when an item starts: the tool call.
-pub(super) fn started(item: &Value) -> Option<TranscriptEntry> {
-    let text = match kind(item).as_str() {
-        "commandexecution" => readable::describe_call(
+/// Returns the entry to show when an item starts, which describes the tool call. Returns `None` if the item is not a tool call.
+pub(super) fn entry_for_started_item(item: &Value) -> Option<TranscriptEntry> {
+    let text = match normalized_type(item).as_str() {
+        // `command` is either a string or a list of arguments. Of a list, only the last argument is shown.
+        "commandexecution" => transcript_text::describe_call(
             "Shell",
             item["command"].list().last().unwrap_or_else(|| &item["command"]),
         ),
         "filechange" => {
-            let listed = item["changes"].list().iter().map(|change| change["path"].text());
-            let named = item["changes"].as_object().into_iter().flatten().map(|(path, _)| path.as_str());
-            format!("Edit: {}", listed.chain(named).collect::<Vec<_>>().join(", "))
+            // `changes` is either an array of changes or an object whose keys are the paths.
+            let paths_in_array = item["changes"].list().iter().map(|change| change["path"].text());
+            let paths_in_object =
+                item["changes"].as_object().into_iter().flatten().map(|(path, _)| path.as_str());
+            format!("Edit: {}", paths_in_array.chain(paths_in_object).collect::<Vec<_>>().join(", "))
         }
-        "websearch" => readable::describe_call("Search", &item["query"]),
-        _ => readable::describe_call(item["tool"].as_str()?, &item["arguments"]),
+        "websearch" => transcript_text::describe_call("Search", &item["query"]),
+        _ => transcript_text::describe_call(item["tool"].as_str()?, &item["arguments"]),
     };
     Some(TranscriptEntry::new("tool", &text))
 }
 
-/// The entry to show when an item is complete: the message, or the tool's result.
-pub(super) fn completed(item: &Value) -> Option<TranscriptEntry> {
-    Some(match kind(item).as_str() {
+/// Returns the entry to show when an item is complete, such as a message or a tool's result.
+pub(super) fn entry_for_completed_item(item: &Value) -> Option<TranscriptEntry> {
+    Some(match normalized_type(item).as_str() {
         "usermessage" => TranscriptEntry::new("person", &item.content_text()),
         "agentmessage" => TranscriptEntry::new("agent", &item.content_text()),
         "commandexecution" => TranscriptEntry::new(

@@ -1,9 +1,11 @@
-//! Runs an agent program as a task or chat, that is, without its own screen. A task ends when its work is done; a chat waits for
-//! the next message.
+//! Runs a coding agent, such as Claude Code, as a task or a chat. In these two modes the coding agent does not show its terminal
+//! interface. A task ends when its work is done; a chat waits for the user's next message.
+//!
+//! In this file, "the program" is the coding agent's process. A *turn* is one message together with the program's work on it.
 //!
 //! This process talks to the program through pipes, in the protocol that a [`Dialogue`] implements. It prints the conversation on
-//! stdout, reads messages and answers from stdin, and writes the status to a file. Questions also go to the inbox, the cluster's
-//! list of everything that waits for a person.
+//! stdout, reads the user's messages and answers from stdin, and writes the program's status to a file. The program's questions
+//! are also posted to the inbox, the cluster's list of everything that waits for a person.
 
 mod asking;
 mod lines;
@@ -23,17 +25,18 @@ use serde_json::Value;
 use crate::ChatCommand;
 use crate::dialogue::{Dialogue, Effect, Part};
 use crate::questions::asker::Asker;
-use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, readable, status};
+use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, status, transcript_text};
 use asking::PendingQuestion;
 use lines::Lines;
 
-const TICK: Duration = Duration::from_millis(500);
+/// How often [`Dialogue::tick`] is called during a turn.
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a program has to exit after its last turn.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// While the queued messages have this many bytes, stdin is not read.
+/// Once the queued messages take this many bytes, stdin is read only to get the answer to a question.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 
-/// The user's input. It is kept across starts of a program that takes only one message.
+/// The user's input. Some programs take only one message and are started again for the next, so this outlives the program.
 #[derive(Default)]
 pub(crate) struct UserInput {
     lines: Lines,
@@ -42,8 +45,8 @@ pub(crate) struct UserInput {
 }
 
 impl UserInput {
-    /// Takes the next message. A task joins all queued lines into one message, because piped input is one text.
-    pub(crate) fn next(&mut self, mode: Mode) -> Option<String> {
+    /// Takes the next message. For a task, all queued lines are joined, because they are the lines of one piped prompt.
+    pub(crate) fn take_message(&mut self, mode: Mode) -> Option<String> {
         if mode == Mode::Task && !self.queued.is_empty() {
             return Some(Vec::from(std::mem::take(&mut self.queued)).join("\n"));
         }
@@ -51,32 +54,35 @@ impl UserInput {
     }
 }
 
+/// The state of one run of the program.
 struct Driver<'a> {
+    /// The settings with which the program was started.
     start: &'a Start,
     user_input: &'a mut UserInput,
     dialogue: Box<dyn Dialogue>,
-    /// The message to send as soon as the program is ready, before any input.
+    /// The message to send as soon as the program is ready, ahead of all messages from stdin.
     first_message: Option<String>,
     /// Bytes that the program's stdin has not accepted yet.
     unsent: VecDeque<u8>,
     /// The unanswered questions. Only the first one is shown.
     questions: VecDeque<PendingQuestion>,
-    /// The channel to the inbox, if there is one.
+    /// Posts questions to the inbox and receives the answers. `None` if the inbox is not available.
     asker: Option<Asker>,
     /// The current status. While a question is open, the status file says `Waiting` instead.
     status: Status,
-    /// The content of the status file.
-    saved: Status,
-    /// The program can take the next message.
-    ready: bool,
+    /// The status that the status file currently holds.
+    saved_status: Status,
+    /// Whether the program can take the next message.
+    is_ready: bool,
     has_sent_message: bool,
-    /// The running turn is being cancelled, which programs report as an error.
-    cancelled: bool,
-    /// No more messages will be sent, so the program's stdin is closed once `unsent` is empty.
-    closing: bool,
+    /// Whether the current turn is being cancelled. Programs end such a turn with an error, which is then ignored.
+    is_cancelling: bool,
+    /// Whether the last message has been sent. The program's stdin is then closed once `unsent` is empty.
+    is_closing: bool,
 }
 
-/// Runs the program to its end, and returns the exit code. The program stays in this process group, so that signals reach it.
+/// Runs the program to its end, and returns the exit code. The program stays in our process group, so that signals to the
+/// group reach it too.
 pub(crate) fn drive(
     start: &Start,
     mut command: Command,
@@ -85,7 +91,7 @@ pub(crate) fn drive(
     user_input: &mut UserInput,
 ) -> io::Result<u8> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let saved = status::load(&start.dir);
+    let saved_status = status::load(&start.dir);
     let mut driver = Driver {
         start,
         user_input,
@@ -93,32 +99,37 @@ pub(crate) fn drive(
         first_message,
         unsent: VecDeque::new(),
         questions: VecDeque::new(),
+        // `start.hook` is set only if questions are to go to the inbox.
         asker: start.hook.as_ref().and_then(|_| Asker::open(&start.dir).ok()),
-        status: Status { activity: Activity::Working, ..saved.clone() },
-        saved,
-        ready: false,
+        status: Status { activity: Activity::Working, ..saved_status.clone() },
+        saved_status,
+        is_ready: false,
         has_sent_message: false,
-        cancelled: false,
-        closing: false,
+        is_cancelling: false,
+        is_closing: false,
     };
-    let ended = driver.run_event_loop(&mut child);
+    let exited_by_itself = driver.run_event_loop(&mut child);
     child.kill().ok();
     let exit = child.wait()?;
-    let code = if ended? { exit.code().unwrap_or_else(|| 128 + exit.signal().unwrap_or(0)) } else { 0 };
-    let failed = |driver: &Driver| matches!(driver.status.activity, Activity::Failed { .. });
-    if !failed(&driver) && (code != 0 || !driver.ready) {
+    // A signal gives 128 plus its number, as in a shell. If the program had to be killed here, its exit status is ignored.
+    let code =
+        if exited_by_itself? { exit.code().unwrap_or_else(|| 128 + exit.signal().unwrap_or(0)) } else { 0 };
+    let has_failed = |driver: &Driver| matches!(driver.status.activity, Activity::Failed { .. });
+    // A program that is not ready has exited during its startup or in the middle of a turn.
+    if !has_failed(&driver) && (code != 0 || !driver.is_ready) {
         driver.apply(vec![Effect::Abort(format!(
             "The program ended early ({exit}). Its last output may say why."
         ))]);
     }
     driver.questions.clear();
     driver.save_status();
-    Ok(u8::try_from(code).unwrap_or(1).max(failed(&driver).into()))
+    // After a failure the exit code is at least 1, even if the program exited with 0.
+    Ok(u8::try_from(code).unwrap_or(1).max(has_failed(&driver).into()))
 }
 
 /// Prints a line with the values of secrets hidden. Errors are ignored, so that work continues if nobody reads the output.
 fn print(start: &Start, text: impl std::fmt::Display) {
-    // Shorter secrets are not hidden, because they would match ordinary text.
+    // A secret of fewer than 8 bytes is not hidden, because it could match ordinary text.
     let secrets =
         start.secrets.iter().filter_map(|name| std::env::var(name).ok()).filter(|value| value.len() >= 8);
     let text = secrets.fold(text.to_string(), |text, secret| text.replace(&secret, "[secret]"));
@@ -134,48 +145,52 @@ impl Driver<'_> {
         let (mut last_tick, mut last_active) = (Instant::now(), Instant::now());
         self.step_dialogue(|dialogue| dialogue.begin());
         while last_active.elapsed() < EXIT_TIMEOUT {
-            self.advance();
+            self.send_answers_and_next_message();
             self.save_status();
             self.write_to_program(child);
-            // This is checked before the pipe is read, so that no output is missed. The end of the pipe is no sign of an exit,
-            // because the program's children may keep it open.
+            // The exit is checked before stdout is read, so that no output is missed. Waiting for the end of stdout would not
+            // work, because the program's children might keep the pipe open.
             let has_exited = child.try_wait()?.is_some();
-            let has_capacity = self.part().is_some()
+            // The 32 bytes are an estimate of the memory overhead of a queued line.
+            let wants_input = self.current_question_part().is_some()
                 || self.user_input.queued.iter().map(|line| line.len() + 32).sum::<usize>()
                     < QUEUED_BYTES_MAX;
             let watched = [
-                (!program_output.ended).then(|| (stdout.as_fd(), PollFlags::IN)),
-                (!self.user_input.lines.ended && has_capacity).then(|| (stdin.as_fd(), PollFlags::IN)),
+                (!program_output.has_ended).then(|| (stdout.as_fd(), PollFlags::IN)),
+                (!self.user_input.lines.has_ended && wants_input).then(|| (stdin.as_fd(), PollFlags::IN)),
                 child
                     .stdin
                     .as_ref()
                     .filter(|_| !self.unsent.is_empty())
                     .map(|pipe| (pipe.as_fd(), PollFlags::OUT)),
-                self.asker.as_ref().and_then(Asker::wakeup).map(|wakeup| (wakeup, PollFlags::IN)),
+                self.asker.as_ref().and_then(Asker::wakeup_fd).map(|wakeup| (wakeup, PollFlags::IN)),
             ];
             let mut polled: Vec<_> =
                 watched.iter().flatten().map(|(fd, flags)| PollFd::new(fd, *flags)).collect();
-            let limit = if has_exited || program_output.ended { TICK / 50 } else { TICK };
-            match poll(&mut polled, Timespec::try_from(limit).ok().as_ref()) {
+            // Wait only briefly once the program has exited or closed its stdout, so that the loop ends promptly.
+            let timeout =
+                if has_exited || program_output.has_ended { TICK_INTERVAL / 50 } else { TICK_INTERVAL };
+            match poll(&mut polled, Timespec::try_from(timeout).ok().as_ref()) {
                 Err(Errno::INTR) => continue,
                 other => other?,
             };
             let mut events = polled.iter().map(|fd| !fd.revents().is_empty());
-            let [output, input, ..] = watched.map(|fd| fd.is_some() && events.next() == Some(true));
-            if input {
+            let [has_output, has_input, ..] = watched.map(|fd| fd.is_some() && events.next() == Some(true));
+            if has_input {
                 self.user_input.lines.read(&stdin).into_iter().for_each(|line| self.on_input_line(line));
             }
-            let is_finished = self.closing && self.ready;
-            if output {
+            let is_finished = self.is_closing && self.is_ready;
+            if has_output {
                 program_output.read(&stdout).iter().for_each(|line| self.on_output_line(line));
             } else if has_exited {
                 return Ok(true);
             }
-            if !self.ready && last_tick.elapsed() >= TICK {
+            if !self.is_ready && last_tick.elapsed() >= TICK_INTERVAL {
                 self.step_dialogue(|dialogue| dialogue.tick());
                 last_tick = Instant::now();
             }
-            if !(is_finished || has_exited || program_output.ended) {
+            // `last_active` stops advancing once the program should exit, and so `EXIT_TIMEOUT` begins to run.
+            if !(is_finished || has_exited || program_output.has_ended) {
                 last_active = Instant::now();
             }
         }
@@ -186,9 +201,10 @@ impl Driver<'_> {
         match child.stdin.as_ref().map(|pipe| rustix::io::write(pipe, self.unsent.as_slices().0)) {
             Some(Ok(length)) if length < self.unsent.len() => drop(self.unsent.drain(..length)),
             Some(Err(Errno::AGAIN | Errno::INTR)) => {}
+            // Either everything was written, or the pipe is closed.
             _ => self.unsent = VecDeque::new(),
         }
-        if self.closing && self.unsent.is_empty() {
+        if self.is_closing && self.unsent.is_empty() {
             child.stdin = None;
         }
     }
@@ -200,17 +216,20 @@ impl Driver<'_> {
         }
     }
 
-    fn part(&self) -> Option<&Part> {
-        self.questions.front()?.part()
+    /// The part of the first question that must be answered next. A question has one or more parts, each with its own answer.
+    fn current_question_part(&self) -> Option<&Part> {
+        self.questions.front()?.current_part()
     }
 
-    fn show_part(&self) {
-        let Some(part) = self.part() else { return };
+    fn show_question_part(&self) {
+        let Some(part) = self.current_question_part() else { return };
         print(self.start, &part.display_text);
-        if self.user_input.lines.ended && self.asker.is_some() {
+        if self.user_input.lines.has_ended && self.asker.is_some() {
             print(
                 self.start,
-                TranscriptEntry::note("The input has ended, so this waits in `stratavore inbox`."),
+                TranscriptEntry::note(
+                    "The input has ended, so this question waits for an answer in the inbox. Run `stratavore inbox`.",
+                ),
             );
         }
     }
@@ -218,8 +237,8 @@ impl Driver<'_> {
     fn on_chat_command(&mut self, command: serde_json::Result<ChatCommand>) {
         match command {
             Ok(ChatCommand::Say(message)) => self.user_input.queued.push_back(message),
-            Ok(ChatCommand::Cancel) if self.has_sent_message && !self.ready => {
-                self.cancelled = true;
+            Ok(ChatCommand::Cancel) if self.has_sent_message && !self.is_ready => {
+                self.is_cancelling = true;
                 self.step_dialogue(|dialogue| dialogue.interrupt());
             }
             Ok(ChatCommand::Cancel) => {}
@@ -230,7 +249,8 @@ impl Driver<'_> {
     }
 
     fn on_input_line(&mut self, line: String) {
-        if let Some(command) = ChatCommand::read(&line) {
+        // A line is an encoded `ChatCommand`, or else plain text. Plain text answers the shown question, or is a new message.
+        if let Some(command) = ChatCommand::decode(&line) {
             return self.on_chat_command(command);
         }
         let Some(answer) = self.questions.front_mut().and_then(|question| question.take_typed_answer(&line))
@@ -238,65 +258,72 @@ impl Driver<'_> {
             return self.user_input.queued.push_back(line);
         };
         print(self.start, TranscriptEntry::new("person", &answer));
-        self.show_part();
+        self.show_question_part();
     }
 
-    /// Collects the answers from the inbox, and posts pending questions.
+    /// Collects the answers from the inbox, and posts the questions that are not there yet.
     fn sync_with_inbox(&mut self) {
         let Some(asker) = &mut self.asker else { return };
         asker.clear_wakeup();
-        for (at, question) in self.questions.iter_mut().enumerate() {
-            let what = question.part().map(|part| part.summary.clone()).unwrap_or_default();
-            if let Some((answer, reason)) = question.take_inbox_answer() {
-                print(self.start, TranscriptEntry::note(&format!("From the inbox, {what}")));
+        for (index, question) in self.questions.iter_mut().enumerate() {
+            let summary = question.current_part().map(|part| part.summary.clone()).unwrap_or_default();
+            if let Some((answer, denial_reason)) = question.take_inbox_answer() {
+                print(self.start, TranscriptEntry::note(&format!("From the inbox, {summary}")));
                 print(self.start, TranscriptEntry::new("person", &answer));
+                // If this is the question that is being shown, show its next part.
                 question
-                    .part()
-                    .filter(|_| at == 0)
+                    .current_part()
+                    .filter(|_| index == 0)
                     .into_iter()
                     .for_each(|part| print(self.start, &part.display_text));
-                self.user_input.queued.extend(reason.filter(|_| !self.dialogue.accepts_denial_reason()));
+                // If the protocol cannot carry the user's reason for a denial, the reason is sent as a message.
+                self.user_input
+                    .queued
+                    .extend(denial_reason.filter(|_| !self.dialogue.accepts_denial_reason()));
             }
             question.post(asker);
         }
     }
 
-    /// Delivers complete answers, and sends the next message if the program is ready for one.
-    fn advance(&mut self) {
+    /// Sends the program the answers to each fully answered question, and then the next message if the program is ready.
+    fn send_answers_and_next_message(&mut self) {
         self.sync_with_inbox();
-        let nobody_can_answer = self.user_input.lines.ended && self.asker.is_none();
-        while let Some(at) =
-            self.questions.iter().position(|question| nobody_can_answer || question.part().is_none())
+        let nobody_can_answer = self.user_input.lines.has_ended && self.asker.is_none();
+        while let Some(index) =
+            self.questions.iter().position(|question| nobody_can_answer || question.current_part().is_none())
         {
-            let Some(mut question) = self.questions.remove(at) else { break };
-            if question.part().is_some() {
+            let Some(mut question) = self.questions.remove(index) else { break };
+            if question.current_part().is_some() {
                 print(
                     self.start,
                     TranscriptEntry::note("Refused: the input has ended, so nobody can answer."),
                 );
+                // An empty list of answers means a refusal.
                 question.answers.clear();
             }
             self.step_dialogue(|dialogue| dialogue.answer(&question.request, &question.answers));
-            if at == 0 {
-                self.show_part();
+            if index == 0 {
+                self.show_question_part();
             }
         }
-        if !self.ready || self.closing || self.part().is_some() {
+        if !self.is_ready || self.is_closing || self.current_question_part().is_some() {
             return;
         }
-        if let Some(message) = self.first_message.take().or_else(|| self.user_input.next(self.start.mode)) {
+        if let Some(message) =
+            self.first_message.take().or_else(|| self.user_input.take_message(self.start.mode))
+        {
             print(self.start, TranscriptEntry::new("person", &message));
-            (self.ready, self.has_sent_message, self.closing) =
+            (self.is_ready, self.has_sent_message, self.is_closing) =
                 (false, true, self.dialogue.takes_one_message());
             self.status.activity = Activity::Working;
             self.step_dialogue(|dialogue| dialogue.send_message(&message));
-        } else if self.start.mode == Mode::Task && !self.has_sent_message && self.user_input.lines.ended {
+        } else if self.start.mode == Mode::Task && !self.has_sent_message && self.user_input.lines.has_ended {
             self.apply(vec![Effect::Abort(
                 "The task has no prompt. Give one as an argument or on stdin.".into(),
             )]);
         } else {
-            self.closing =
-                self.user_input.lines.ended || (self.start.mode == Mode::Task && self.has_sent_message);
+            self.is_closing =
+                self.user_input.lines.has_ended || (self.start.mode == Mode::Task && self.has_sent_message);
         }
     }
 
@@ -307,14 +334,14 @@ impl Driver<'_> {
 
     fn apply(&mut self, effects: Vec<Effect>) {
         for effect in effects {
-            let shown = self.questions.front().map(|question| question.id.clone());
+            let shown_question_id = self.questions.front().map(|question| question.id.clone());
             match effect {
                 Effect::Send(line) => self.unsent.extend(line.bytes().chain([b'\n'])),
                 Effect::Show(entry) if entry.text.is_empty() => {}
                 Effect::Show(entry) => print(self.start, entry),
-                Effect::Record(file, mut line) => {
+                Effect::AppendToTranscript(file, mut line) => {
                     line["timestamp"] = jiff::Timestamp::now().to_string().into();
-                    if let Err(error) = files::append(&self.start.dir.join(file), &line) {
+                    if let Err(error) = files::append_json_line(&self.start.dir.join(file), &line) {
                         print(
                             self.start,
                             TranscriptEntry::note(&format!("Cannot add a line to the transcript: {error}.")),
@@ -322,38 +349,40 @@ impl Driver<'_> {
                     }
                 }
                 Effect::SetConversationId(id) => self.status.own_id = Some(id),
-                Effect::Busy(activity) => (self.ready, self.status.activity) = (false, activity),
+                Effect::Busy(activity) => (self.is_ready, self.status.activity) = (false, activity),
                 Effect::Ask(question) => self.questions.push_back(PendingQuestion::new(question)),
                 Effect::Withdraw(id) => self.questions.retain(|question| question.id != id),
-                Effect::Ready(_) if std::mem::take(&mut self.cancelled) => {
-                    (self.ready, self.status.activity) = (true, Activity::Idle);
+                // `Ready` ends a turn. It carries the error if the turn has failed.
+                Effect::Ready(_) if std::mem::take(&mut self.is_cancelling) => {
+                    (self.is_ready, self.status.activity) = (true, Activity::Idle);
                 }
-                Effect::Ready(None) => (self.ready, self.status.activity) = (true, Activity::Idle),
+                Effect::Ready(None) => (self.is_ready, self.status.activity) = (true, Activity::Idle),
                 Effect::Ready(Some(error)) => self.fail(&error),
                 Effect::Abort(error) => {
                     self.fail(&error);
-                    self.closing = true;
+                    self.is_closing = true;
                 }
             }
-            if self.questions.front().map(|question| &question.id) != shown.as_ref() {
-                self.show_part();
+            if self.questions.front().map(|question| &question.id) != shown_question_id.as_ref() {
+                self.show_question_part();
             }
         }
     }
 
     fn fail(&mut self, error: &str) {
-        print(self.start, format_args!("-- {}", readable::sanitize(error, 2000)));
-        (self.ready, self.status.activity) = (true, Activity::Failed { error: readable::one_line(error) });
+        print(self.start, format_args!("-- {}", transcript_text::sanitize(error, 2000)));
+        (self.is_ready, self.status.activity) =
+            (true, Activity::Failed { error: transcript_text::one_line(error) });
     }
 
-    /// Writes the status file if the status has changed. After an error, such as a full disk, the next iteration tries again.
+    /// Writes the status file if the status has changed. After an error, such as a full disk, the next call tries again.
     fn save_status(&mut self) {
         let mut status = self.status.clone();
-        if let Some(part) = self.part() {
+        if let Some(part) = self.current_question_part() {
             status.activity = Activity::Waiting { what: part.summary.clone() };
         }
-        if status != self.saved && status::save(&self.start.dir, &status).is_ok() {
-            self.saved = status;
+        if status != self.saved_status && status::save(&self.start.dir, &status).is_ok() {
+            self.saved_status = status;
         }
     }
 }

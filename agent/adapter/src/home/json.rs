@@ -1,13 +1,14 @@
-//! Parses Claude Code's `settings.json`, and removes credentials from it before it is copied to other machines. The parser accepts
-//! what people save in that file: a byte order mark, comments and trailing commas.
+//! Parses Claude Code's `settings.json`, and removes credentials from it before it is copied to other machines. The parser
+//! accepts what people save in that file: a byte order mark, comments and trailing commas.
 
 use serde_json::Value;
 
-use super::{decode, secret, string_length};
-use crate::readable::LenientJson;
+use super::{decode_text, quoted_string_length, secret};
+use crate::transcript_text::LenientJson;
 
-/// Settings that fetch credentials on the user's own machine or prescribe how to log in.
-const LOGINS: [&str; 6] = [
+/// Top-level settings that are treated as credentials, because they fetch credentials on the user's own machine or prescribe how
+/// to log in.
+const CREDENTIAL_SETTINGS: [&str; 6] = [
     "apiKeyHelper",
     "awsAuthRefresh",
     "awsCredentialExport",
@@ -16,55 +17,66 @@ const LOGINS: [&str; 6] = [
     "forceLoginMethod",
 ];
 
-/// Returns `None` unless the text is a JSON object. An empty file counts as an empty object.
+/// Parses a settings file. Returns `None` unless it holds a JSON object. An empty file counts as an empty object.
 pub(crate) fn parse(bytes: &[u8]) -> Option<Value> {
-    let text = decode(bytes);
-    let (mut rest, mut strict) = (text.as_str(), String::new());
+    let text = decode_text(bytes);
+    let (mut rest, mut strict_json) = (text.as_str(), String::new());
     while let Some(c) = rest.chars().next() {
         if rest.starts_with("//") {
-            rest = rest.split_once('\n').map_or("", |(_, next)| next);
+            rest = rest.split_once('\n').map_or("", |(_, remainder)| remainder);
         } else if rest.starts_with("/*") {
             rest = rest.split_once("*/")?.1;
         } else {
             if matches!(c, '}' | ']') {
-                strict.truncate(strict.trim_end().trim_end_matches(',').len());
+                // Remove a trailing comma.
+                strict_json.truncate(strict_json.trim_end().trim_end_matches(',').len());
             }
-            let (token, next) =
-                rest.split_at(if c == '"' { string_length(rest, "\"")? } else { c.len_utf8() });
-            strict.push_str(token);
-            rest = next;
+            // Copy a whole string literal at once, so that `//` or `/*` inside it does not start a comment.
+            let (piece, remainder) =
+                rest.split_at(if c == '"' { quoted_string_length(rest, "\"")? } else { c.len_utf8() });
+            strict_json.push_str(piece);
+            rest = remainder;
         }
     }
-    serde_json::from_str(if strict.trim().is_empty() { "{}" } else { &strict }).ok().filter(Value::is_object)
+    serde_json::from_str(if strict_json.trim().is_empty() { "{}" } else { &strict_json })
+        .ok()
+        .filter(Value::is_object)
 }
 
-/// Returns the settings without credentials, and adds the names of the removed ones to `removed`.
-pub(super) fn without_logins(bytes: &[u8], removed: &mut Vec<String>) -> Option<String> {
+/// Returns the settings as JSON text without credentials, and adds the name of each removed setting to `removed`. Returns `None`
+/// if `bytes` cannot be parsed.
+pub(super) fn without_credentials(bytes: &[u8], removed: &mut Vec<String>) -> Option<String> {
     let mut settings = parse(bytes)?;
-    remove_logins(&mut settings, "", removed);
+    remove_credentials(&mut settings, "", removed);
     Some(format!("{settings:#}\n"))
 }
 
-fn remove_logins(value: &mut Value, parent: &str, removed: &mut Vec<String>) {
+/// Removes credentials from `value` recursively. `parent_key` is the key under which `value` is stored, and is empty at the top
+/// level.
+fn remove_credentials(value: &mut Value, parent_key: &str, removed: &mut Vec<String>) {
     match value {
-        Value::Array(all) => all.retain_mut(|value| {
-            remove_logins(value, parent, removed);
-            // When a user answers "always allow", Claude Code saves the whole command as a rule, including any API key in it.
-            let is_login = parent == "allow" && secret::is_value(value.text());
-            removed.extend(is_login.then(|| "a rule of permissions.allow".to_owned()));
-            !is_login
+        Value::Array(items) => items.retain_mut(|value| {
+            remove_credentials(value, parent_key, removed);
+            // When a user answers "always allow" to a permission prompt, Claude Code saves the whole command as a rule in
+            // `permissions.allow`, including any API key in the command.
+            let is_credential = parent_key == "allow" && secret::contains_credential(value.text());
+            removed.extend(is_credential.then(|| "a rule of permissions.allow".to_owned()));
+            !is_credential
         }),
-        Value::Object(all) => all.retain(|name, value| {
-            remove_logins(value, name, removed);
-            let has_secret_name =
-                secret::is_name(name) && !secret::is_harmless(name, value.to_string().trim_matches('"'));
-            let is_login = match parent {
-                "" => LOGINS.contains(&name.as_str()),
-                "env" | "headers" => has_secret_name || secret::is_value(value.text()),
+        Value::Object(fields) => fields.retain(|name, value| {
+            remove_credentials(value, name, removed);
+            // A boolean or a numeric limit is not a secret, even if its name suggests one.
+            let has_secret_name = secret::is_secret_name(name)
+                && !secret::is_boolean_or_limit(name, value.to_string().trim_matches('"'));
+            let is_credential = match parent_key {
+                "" => CREDENTIAL_SETTINGS.contains(&name.as_str()),
+                "env" | "headers" => has_secret_name || secret::contains_credential(value.text()),
                 _ => false,
             };
-            removed.extend(is_login.then(|| format!("{parent}.{name}").trim_start_matches('.').to_owned()));
-            !is_login
+            removed.extend(
+                is_credential.then(|| format!("{parent_key}.{name}").trim_start_matches('.').to_owned()),
+            );
+            !is_credential
         }),
         _ => {}
     }

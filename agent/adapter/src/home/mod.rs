@@ -1,6 +1,6 @@
-//! Collects a user's personal files for an agent program (instructions, settings, skills and the git identity), encodes them, and
-//! installs them on a host. They go into the session's private home: its own directory for the program's settings. Credentials
-//! (logins) are never copied.
+//! Collects a user's personal files for a coding agent such as Claude Code (instructions, settings, skills and the git identity),
+//! encodes them, and installs them on a host. There the files go into the session's *private home*: a directory for the coding
+//! agent's settings that only this session uses. Credentials are never copied.
 
 pub(crate) mod json;
 mod secret;
@@ -14,19 +14,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Env, Error, Kind, Result, files, git};
 
+/// The maximum size of all files in their encoded form.
 const BYTES_MAX: usize = 16 << 20;
-/// The limit on visited files and folders. Symlinks can make a small folder look endless.
+/// The maximum number of files and folders to visit. Through symlinks, even a small folder can contain a huge number of paths.
 const VISITS_MAX: usize = 20_000;
-/// The first line of the encoding. For each file, a line `LENGTH x|- PATH` and the file's bytes follow; `x` marks an executable.
+/// The first line of the encoding. Each file follows as a header line `LENGTH MODE PATH` and then the file's bytes. `MODE` is `x`
+/// for an executable file, and `-` otherwise.
 const MAGIC: &[u8] = b"stratavore home 1\n";
 /// The maximum length of a file's header line, without the path.
 const HEADER_BYTES_MAX: usize = 12;
 
+/// The personal files that go into a private home.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Home {
     /// The files, by their paths in the private home.
     pub files: BTreeMap<String, HomeFile>,
-    /// The items that are not copied, each with the reason. Not part of [`Home::to_bytes`].
+    /// The files and settings that were not copied, each with the reason. [`Home::to_bytes`] does not encode this list.
     pub left_out: Vec<String>,
 }
 
@@ -36,24 +39,28 @@ pub struct HomeFile {
     pub bytes: Vec<u8>,
 }
 
-fn matches(pattern: &str, name: &str) -> bool {
-    pattern.strip_prefix('*').map_or(pattern == name, |end| name.ends_with(end))
+/// Whether `name` equals `pattern`. A `*` at the start of the pattern stands for any prefix.
+fn matches_pattern(pattern: &str, name: &str) -> bool {
+    pattern.strip_prefix('*').map_or(pattern == name, |suffix| name.ends_with(suffix))
 }
 
-/// Rejects a path that is not among the personal files of any agent program.
+/// Rejects a path that is not among the personal files of any coding agent.
 fn check_path(path: &str) -> Result<()> {
-    let root = path.split('/').next().unwrap_or(path);
-    let personal =
-        Kind::ALL.iter().flat_map(|kind| kind.adapter().properties().personal).any(|it| matches(it, root));
-    if files::is_safe(path) && (personal || path == git::IDENTITY) {
+    let first_component = path.split('/').next().unwrap_or(path);
+    let is_personal = Kind::ALL
+        .iter()
+        .flat_map(|kind| kind.adapter().properties().user_settings_files)
+        .any(|pattern| matches_pattern(pattern, first_component));
+    if files::is_safe_relative_path(path) && (is_personal || path == git::IDENTITY_FILE) {
         return Ok(());
     }
     Err(Error::Invalid(format!(
-        "{path:?} is not a personal settings path. Launch with the cluster's version of stratavore"
+        "{path:?} is not a personal settings path. Launch the session with the same version of stratavore as the cluster runs"
     )))
 }
 
 impl Home {
+    /// Collects the personal files for the coding agent `kind` from this machine. `env` looks up an environment variable.
     pub fn collect(kind: Kind, env: Env, cwd: &Path) -> Result<Home> {
         let mut collector = Collector {
             home: Home::default(),
@@ -61,20 +68,25 @@ impl Home {
             visits: 0,
             ancestors: Vec::new(),
         };
-        let identity = git::identity(env, cwd);
+        let identity = git::read_identity(env, cwd);
         if !identity.is_empty() {
-            collector.add(git::IDENTITY, serde_json::json!(identity).to_string().into_bytes(), false).ok();
+            collector
+                .add(git::IDENTITY_FILE, serde_json::json!(identity).to_string().into_bytes(), false)
+                .ok();
         }
         let properties = kind.adapter().properties();
-        if let Some(home) = properties.default_home(env).map(|home| cwd.join(home)) {
-            let names = files::names(&home);
-            for name in
-                properties.personal.iter().flat_map(|it| names.iter().filter(|name| matches(it, name)))
+        // `default_home` is where the coding agent keeps its settings when it runs without Stratavore, such as `~/.claude`.
+        if let Some(settings_dir) = properties.default_home(env).map(|dir| cwd.join(dir)) {
+            let names = files::list_names(&settings_dir);
+            for name in properties
+                .user_settings_files
+                .iter()
+                .flat_map(|pattern| names.iter().filter(|name| matches_pattern(pattern, name)))
             {
-                collector.visit(&home.join(name), name);
+                collector.visit(&settings_dir.join(name), name);
             }
         }
-        // Codex also takes skills from the folder that several agents share.
+        // The coding agent Codex also loads skills from `~/.agents/skills`, a folder that several coding agents share.
         let shared = env("HOME").map(|home| Path::new(&home).join(".agents/skills"));
         if let Some(shared) = shared.filter(|path| kind == Kind::Codex && path.exists()) {
             collector.visit(&shared, "skills");
@@ -84,39 +96,44 @@ impl Home {
 
     /// Encodes the files. The same files always give the same bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut all = MAGIC.to_vec();
+        let mut encoded = MAGIC.to_vec();
         for (path, HomeFile { executable, bytes }) in &self.files {
-            all.extend(
+            encoded.extend(
                 format!("{} {} {path}\n", bytes.len(), if *executable { 'x' } else { '-' }).as_bytes(),
             );
-            all.extend(bytes);
+            encoded.extend(bytes);
         }
-        all
+        encoded
     }
 
     pub fn from_bytes(bytes: &[u8]) -> Result<Home> {
-        let damaged =
-            || Error::Invalid("the personal settings are damaged or of a newer version. Launch again".into());
+        let damaged = || {
+            Error::Invalid(
+                "the personal settings are damaged or come from a newer release. Launch the session again"
+                    .into(),
+            )
+        };
         let mut rest = bytes.strip_prefix(MAGIC).filter(|_| bytes.len() <= BYTES_MAX).ok_or_else(damaged)?;
         let mut home = Home::default();
         while !rest.is_empty() {
-            let (path, file) = next_file(&mut rest).ok_or_else(damaged)?;
+            let (path, file) = take_next_file(&mut rest).ok_or_else(damaged)?;
             check_path(path)?;
             home.files.insert(path.to_owned(), file);
         }
         Ok(home)
     }
 
-    /// Writes the files into `dir`. It replaces files of the same names and leaves all others.
+    /// Writes the files into `dir`. Existing files with the same names are replaced, and other files are left alone.
     pub fn install(&self, dir: &Path) -> Result<()> {
         self.files.keys().try_for_each(|path| check_path(path))?;
         self.files.iter().try_for_each(|(path, file)| {
-            files::write(dir, path, &file.bytes, if file.executable { 0o700 } else { 0o600 })
+            files::write_atomically(dir, path, &file.bytes, if file.executable { 0o700 } else { 0o600 })
         })
     }
 }
 
-fn next_file<'a>(rest: &mut &'a [u8]) -> Option<(&'a str, HomeFile)> {
+/// Decodes the file at the start of `rest`, and advances `rest` past it.
+fn take_next_file<'a>(rest: &mut &'a [u8]) -> Option<(&'a str, HomeFile)> {
     let header = rest.split_off(..=rest.iter().position(|byte| *byte == b'\n')?)?;
     let mut words = str::from_utf8(header).ok()?.trim_end_matches('\n').splitn(3, ' ');
     let bytes = rest.split_off(..words.next()?.parse().ok()?)?.to_vec();
@@ -133,48 +150,57 @@ struct Collector {
     ancestors: Vec<PathBuf>,
 }
 
-const OVER_LIMIT: &str = "beyond 16 MiB or 20,000 files";
+const OVER_LIMIT: &str = "exceeds the total limit of 16 MiB or 20,000 files";
 const UNREADABLE: &str = "cannot be read";
 
 impl Collector {
+    /// Collects the file or folder `source` under `path` in the private home, or records why it is left out.
     fn visit(&mut self, source: &Path, path: &str) {
         self.visits += 1;
-        if let Err(why) = self.pack(source, path) {
-            self.home.left_out.push(format!("{} ({why})", path.escape_debug()));
+        if let Err(reason) = self.try_collect(source, path) {
+            self.home.left_out.push(format!("{} ({reason})", path.escape_debug()));
         }
     }
 
-    fn pack(&mut self, source: &Path, path: &str) -> Result<(), &'static str> {
+    fn try_collect(&mut self, source: &Path, path: &str) -> Result<(), &'static str> {
         let canonical = source.canonicalize().map_err(|_| UNREADABLE)?;
         let metadata = canonical.metadata().map_err(|_| UNREADABLE)?;
-        if !files::is_safe(path) {
-            return Err("a control character in its name");
-        } else if secret::is_file(path) || secret::is_file(&canonical.to_string_lossy()) {
-            return Err("may hold a login");
+        if !files::is_safe_relative_path(path) {
+            return Err("has a control character in its name");
+        } else if secret::is_credential_file(path) || secret::is_credential_file(&canonical.to_string_lossy())
+        {
+            return Err("might contain credentials");
         } else if self.ancestors.iter().any(|folder| folder.starts_with(&canonical)) {
-            return Err("a link to a folder above it");
+            return Err("a symlink to a folder that contains it");
         } else if self.visits > VISITS_MAX || metadata.len() > self.bytes_left as u64 {
             return Err(OVER_LIMIT);
         } else if metadata.is_dir() {
             canonical.read_dir().map_err(|_| UNREADABLE)?;
             self.ancestors.push(canonical.clone());
-            // `.system` holds the skills that come with Codex.
-            for name in
-                files::names(&canonical).iter().filter(|name| ![".git", ".system"].contains(&name.as_str()))
+            // `.system` is skipped because it holds the skills that come with Codex, not the user's skills.
+            for name in files::list_names(&canonical)
+                .iter()
+                .filter(|name| ![".git", ".system"].contains(&name.as_str()))
             {
                 self.visit(&canonical.join(name), &format!("{path}/{name}"));
             }
             self.ancestors.pop();
             return Ok(());
         }
-        let mut bytes = files::read(&canonical).ok_or(UNREADABLE)?;
-        let mut removed = Vec::new();
+        let mut bytes = files::read_limited(&canonical).ok_or(UNREADABLE)?;
+        // Credentials are removed from the coding agent's settings files. A TOML file inside a skill is not a settings file.
+        let mut removed_keys = Vec::new();
         if path == "settings.json" {
-            bytes = json::without_logins(&bytes, &mut removed).ok_or("not a JSON object")?.into_bytes();
+            bytes =
+                json::without_credentials(&bytes, &mut removed_keys).ok_or("not a JSON object")?.into_bytes();
         } else if path.ends_with(".toml") && !path.starts_with("skills/") {
-            bytes = toml::without_logins(&decode(&bytes), &mut removed).ok_or("not TOML")?.into_bytes();
+            bytes = toml::without_credentials(&decode_text(&bytes), &mut removed_keys)
+                .ok_or("not TOML")?
+                .into_bytes();
         }
-        self.home.left_out.extend(removed.iter().map(|key| format!("{path}: {key} (may hold a login)")));
+        self.home
+            .left_out
+            .extend(removed_keys.iter().map(|key| format!("{path}: {key} (might contain credentials)")));
         self.add(path, bytes, metadata.permissions().mode() & 0o100 != 0)
     }
 
@@ -187,9 +213,9 @@ impl Collector {
 }
 
 /// Decodes UTF-8 or UTF-16 text, and removes the byte order mark.
-fn decode(bytes: &[u8]) -> String {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+fn decode_text(bytes: &[u8]) -> String {
+    let utf16 = |rest: &[u8], to_code_unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(to_code_unit).collect::<Vec<_>>())
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
@@ -198,8 +224,9 @@ fn decode(bytes: &[u8]) -> String {
     }
 }
 
-/// The length of the string that `text` begins with, quotes included.
-fn string_length(text: &str, quote: &str) -> Option<usize> {
+/// The length in bytes of the quoted string at the start of `text`, including the opening and the closing `quote`. Returns `None`
+/// if the string is not closed. The `json` and `toml` modules use this.
+fn quoted_string_length(text: &str, quote: &str) -> Option<usize> {
     let mut at = quote.len();
     while !text.as_bytes().get(at..)?.starts_with(quote.as_bytes()) {
         at += if quote.starts_with('"') && text.as_bytes().get(at) == Some(&b'\\') { 2 } else { 1 };

@@ -1,8 +1,10 @@
-//! The hook that Claude Code and Codex run when they have a question, unless Stratavore talks to them through pipes. The hook is a
-//! process that reads the request on stdin and posts it to the inbox, the cluster's list of everything that waits for a person. It
-//! then waits for the answer and prints it. If it prints nothing, the program asks in its own way.
+//! The hook that the coding agents Claude Code and Codex run when they have a question for a person. The hook is not installed if
+//! Stratavore drives the coding agent through pipes, because the questions then arrive through those pipes.
 //!
-//! This file handles the event `PermissionRequest`. Codex's other events are handled in `codex/questions.rs`.
+//! The hook is a process that reads the request on stdin and posts it to the inbox, the cluster's list of everything that waits
+//! for a person. It then waits for the answer and prints it. If the hook prints nothing, the coding agent asks the person itself.
+//!
+//! This file handles the hook event `PermissionRequest`, and passes Codex's other events to `codex/questions.rs`.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -13,38 +15,45 @@ use serde_json::{Value, json};
 use super::asker::{Asker, PostedQuestion};
 use super::{Answer, Question, Receipt};
 use crate::dialogue::PermissionAnswer;
-use crate::readable::LenientJson;
+use crate::transcript_text::LenientJson;
 use crate::{Kind, Mode, Start, claude, codex};
 
-/// The first argument with which the executable in [`Start::hook`] runs as this hook.
-pub const HOOK: &str = "session-question";
-/// Thirty days.
+/// The subcommand that makes the executable in [`Start::hook`] act as this hook.
+pub const HOOK_SUBCOMMAND: &str = "session-question";
+/// How long the coding agent lets the hook wait for an answer: thirty days.
 const TIMEOUT_SECONDS: u64 = 2_592_000;
 const REQUEST_BYTES_MAX: u64 = 64 << 20;
 
-/// The definition of the hook for the settings of Claude Code and Codex, which use the same format.
-pub(crate) fn handler(start: &Start) -> Option<Value> {
+/// Builds the hook's entry for the coding agent's settings. Claude Code and Codex use the same format. `start` describes how the
+/// coding agent is started. `start.dir` is its private home directory, where the hook exchanges questions and answers with the
+/// inbox as files.
+pub(crate) fn settings_entry(start: &Start) -> Option<Value> {
     let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
-    let (program, dir) = (quoted(start.hook.as_ref()?), quoted(&start.dir));
-    let agent_program = quoted(Path::new(start.command.first()?));
+    let (hook_program, dir) = (quoted(start.hook.as_ref()?), quoted(&start.dir));
+    let coding_agent_program = quoted(Path::new(start.command.first()?));
     let (kind, mode) = (start.kind.name(), start.mode.name());
-    let command = format!("exec {program} {HOOK} {kind} {mode} {dir} {agent_program}");
+    let command = format!("exec {hook_program} {HOOK_SUBCOMMAND} {kind} {mode} {dir} {coding_agent_program}");
     Some(json!({"type": "command", "command": command, "timeout": TIMEOUT_SECONDS}))
 }
 
-/// The entry point of the hook. `arguments` are those that follow [`HOOK`].
-pub fn hook(arguments: &[OsString]) {
-    // A session that an older version started passes no agent program, and has no hook that needs it.
-    let [kind, mode, dir, agent_program @ ..] = arguments else { return };
+/// The entry point of the hook. `arguments` are those that follow [`HOOK_SUBCOMMAND`].
+pub fn run_hook(arguments: &[OsString]) {
+    // The last argument is missing if an older version of Stratavore started the coding agent. That is harmless: only the event
+    // `PostToolUse` needs the argument, and those versions did not install the hook for that event.
+    let [kind, mode, dir, coding_agent_program @ ..] = arguments else { return };
     let (is_claude, dir) = (kind == Kind::Claude.name(), Path::new(dir));
     let Ok(request) = serde_json::from_reader::<_, Value>(io::stdin().lock().take(REQUEST_BYTES_MAX)) else {
         return;
     };
-    let output = match (request["hook_event_name"].text(), agent_program) {
+    let shows_own_dialog = is_claude && mode == Mode::Terminal.name();
+    let output = match (request["hook_event_name"].text(), coding_agent_program) {
+        // Codex has called its tool for asking questions, and waits for the answers.
         ("PreToolUse", _) => codex::questions::ask_and_wait(&request, dir),
+        // Codex has asked questions without waiting. They are answered later, so the hook prints nothing.
         ("PostToolUse", [program]) => codex::questions::ask_in_background(&request, dir, program).and(None),
-        ("Stop", _) => codex::questions::list_plan(&request, dir).and(None),
-        _ => decide(&request, is_claude, is_claude && mode == Mode::Terminal.name(), dir)
+        // Codex has finished its work on a message, possibly with a plan for the person to approve.
+        ("Stop", _) => codex::questions::post_plan(&request, dir).and(None),
+        _ => ask_for_permission(&request, is_claude, shows_own_dialog, dir)
             .map(|decision| json!({"hookSpecificOutput": {"hookEventName": "PermissionRequest", "decision": decision}})),
     };
     if let Some(output) = output {
@@ -52,42 +61,52 @@ pub fn hook(arguments: &[OsString]) {
     }
 }
 
-/// Asks the inbox, and returns the decision for the program. `has_dialog` is true if the program shows its own dialog while the
-/// hook waits.
-fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Option<Value> {
-    let (tool, input, rules) =
+/// Posts a permission request to the inbox, and returns the decision for the coding agent. `shows_own_dialog` is true if the
+/// coding agent also asks in its terminal while the hook waits.
+fn ask_for_permission(request: &Value, is_claude: bool, shows_own_dialog: bool, dir: &Path) -> Option<Value> {
+    // `suggested_rules` are the permission rules that Claude Code suggests adding if the person answers "always".
+    let (tool, input, suggested_rules) =
         (request["tool_name"].text(), &request["tool_input"], &request["permission_suggestions"]);
-    let call = has_dialog.then(|| claude::receipt::tool_call(request));
-    let hidden = call.as_ref().is_none_or(|call| call.of_sub_agent);
-    let parts = if is_claude {
-        claude::asks::parts(tool, input, rules)
+    // With a dialog, the person can answer in two places. The tool call is recorded, so that Stratavore can later look it up in
+    // Claude Code's transcript and learn which answer took effect.
+    let tool_call = shows_own_dialog.then(|| claude::receipt::identify_tool_call(request));
+    // A question is `hidden` if the coding agent's own screen does not show it. Claude Code shows no dialog for the questions of
+    // a sub-agent, a helper that it has started.
+    let hidden = tool_call.as_ref().is_none_or(|call| call.of_sub_agent);
+    let questions = if is_claude {
+        claude::permission_requests::questions_for_request(tool, input, suggested_rules)
     } else {
-        vec![Question::permission(tool, input, false)]
+        let offers_always = false;
+        vec![Question::permission(tool, input, offers_always)]
     };
+    // An `Asker` posts questions to the inbox.
     let (mut asker, mut answers) = (Asker::open(dir).ok()?, Vec::new());
-    for part in parts {
-        let part = Question { hidden, ..part };
-        let posted = asker.post(&part, call.as_ref()).ok()?;
-        answers.push(part.as_typed(&wait(&asker, &posted)?));
+    for question in questions {
+        let question = Question { hidden, ..question };
+        let posted = asker.post(&question, tool_call.as_ref()).ok()?;
+        answers.push(question.answer_to_text(&wait_for_answer(&asker, &posted)?));
+        // `Taken` reports that the inbox's answer took effect.
         posted.finish(&Receipt::Taken);
     }
     if answers.is_empty() {
         return None;
     }
     // Codex rejects an `allow` decision that has any other field.
-    let is_allowed_in_codex = !is_claude && PermissionAnswer::of(&answers) != PermissionAnswer::No;
+    let is_allowed_in_codex = !is_claude && PermissionAnswer::parse(&answers) != PermissionAnswer::Deny;
     Some(if is_allowed_in_codex {
         json!({"behavior": "allow"})
     } else {
-        claude::asks::decision(tool, input, rules, &answers)
+        claude::permission_requests::build_decision(tool, input, suggested_rules, &answers)
     })
 }
 
-/// Waits for the answer from the inbox. Returns `None` if the question has ended in another way.
-pub(crate) fn wait(asker: &Asker, posted: &PostedQuestion) -> Option<Answer> {
+/// Waits for the answer from the inbox. Returns `None` if the question was removed first, for example because a person
+/// answered it in the terminal.
+pub(crate) fn wait_for_answer(asker: &Asker, posted: &PostedQuestion) -> Option<Answer> {
     loop {
+        // A wakeup is a notification that an answer might have arrived.
         asker.clear_wakeup();
-        if let Some(answer) = posted.answer() {
+        if let Some(answer) = posted.read_answer() {
             return Some(answer);
         } else if posted.is_removed() {
             return None;

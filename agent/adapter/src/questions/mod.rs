@@ -1,15 +1,18 @@
-//! Passes questions from an agent program to the host's agent, which forwards them to the inbox: the cluster's list of everything
-//! that waits for a person. Questions and answers are files in the program's home directory, so the host's agent may restart at any
-//! time:
+//! Passes questions from a coding agent to the host agent (the daemon on this host). The host agent forwards them to the *inbox*,
+//! the cluster's list of everything that waits for a person.
+//!
+//! Questions and answers are files in the coding agent's home directory, so they survive a restart of the host agent. KEY
+//! identifies one question:
 //!
 //! ```text
 //! run/questions/KEY.lock      locked by the asking process for as long as it waits
 //!               KEY.json      the question
-//!               KEY.answer    the inbox's answer, written by the host's agent
+//!               KEY.answer    the inbox's answer, written by the host agent
 //!               KEY.receipt   how the question has ended, written by the asking process
 //! ```
 //!
-//! An empty datagram wakes the other side to check the files. The module `asker` is the asking side, and `agent_side` the other.
+//! After writing a file, each side wakes the other with a datagram. The module `asker` implements the asking process, and
+//! `agent_side` the host agent's side.
 
 mod agent_side;
 pub(crate) mod asker;
@@ -25,11 +28,12 @@ use sha2::{Digest, Sha256};
 
 pub(crate) use agent_side::hidden_question_summary;
 pub use agent_side::{QuestionState, deliver, list, post_terminal_question, remove};
-pub use hook::{HOOK, hook};
+pub use hook::{HOOK_SUBCOMMAND, run_hook};
 pub use question::Question;
 
 use crate::{Error, Result, files};
 
+/// The directory of the question files, relative to the coding agent's home directory.
 const FOLDER: &str = "run/questions";
 
 /// An answer from the inbox.
@@ -43,23 +47,25 @@ pub struct Answer {
 /// How a question has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Receipt {
-    /// The inbox's answer took effect.
+    /// The coding agent took the inbox's answer.
     Taken,
-    /// A person answered at the terminal. Both fields are empty if the program does not report the answer.
+    /// A person answered at the terminal. Both fields are empty if the coding agent does not report the answer.
     Terminal { choice: String, text: String },
-    /// The program no longer needs an answer.
+    /// The coding agent no longer needs an answer.
     Withdrawn,
 }
 
 impl Receipt {
-    /// A person has answered at the terminal, and the program does not report what.
+    /// The receipt for an answer that a person gave at the terminal, if the coding agent does not report what the answer was.
     pub(crate) fn unknown_terminal_answer() -> Receipt {
         Receipt::Terminal { choice: String::new(), text: String::new() }
     }
 }
 
-/// Identifies a tool call for which Claude Code also shows its own dialog, so that its transcript can show which answer counted. It
-/// is the content of the lock file.
+/// Identifies the tool call that a question is about. It is the content of `KEY.lock`.
+///
+/// Claude Code also shows such a question at its terminal, so it can be answered there or in the inbox. To learn which answer
+/// took effect, the call is looked up in the transcript, which is Claude Code's record of the conversation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ToolCall {
     pub(crate) transcript: PathBuf,
@@ -70,22 +76,24 @@ pub(crate) struct ToolCall {
     pub(crate) tool: String,
     /// The SHA-256 of the tool's input.
     pub(crate) digest: String,
+    /// Whether the call was made by a sub-agent that Claude Code has started.
     pub(crate) of_sub_agent: bool,
 }
 
-pub(crate) fn digest(bytes: impl AsRef<[u8]>) -> String {
+pub(crate) fn sha256_hex(bytes: impl AsRef<[u8]>) -> String {
     data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
 }
 
-fn path(dir: &Path, key: &str, extension: &str) -> PathBuf {
+/// Here and in `load` and `save`, `dir` is the coding agent's home directory.
+fn question_file_path(dir: &Path, key: &str, extension: &str) -> PathBuf {
     dir.join(format!("{FOLDER}/{key}.{extension}"))
 }
 
 fn load<T: DeserializeOwned>(dir: &Path, key: &str, extension: &str) -> Option<T> {
-    serde_json::from_slice(&files::read(&path(dir, key, extension))?).ok()
+    serde_json::from_slice(&files::read_limited(&question_file_path(dir, key, extension))?).ok()
 }
 
 fn save(dir: &Path, key: &str, extension: &str, content: &impl Serialize) -> Result<()> {
     let bytes = serde_json::to_vec(content).map_err(|error| Error::Invalid(error.to_string()))?;
-    files::write(dir, &format!("{FOLDER}/{key}.{extension}"), &bytes, 0o600)
+    files::write_atomically(dir, &format!("{FOLDER}/{key}.{extension}"), &bytes, 0o600)
 }

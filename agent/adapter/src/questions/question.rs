@@ -1,55 +1,65 @@
-//! A question of an agent program, in the format of the inbox: the cluster's list of everything that waits for a person.
+//! A question that a coding agent, such as Claude Code, asks a person. The question is in the format of the *inbox*, which is the
+//! cluster's list of questions that wait for an answer. A *policy* is a rule that answers questions in the inbox automatically.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Answer;
-use crate::readable::{self, LenientJson};
+use crate::transcript_text::{self, LenientJson};
 
-/// The size limit for the text, and separately for the input. Both together fit into one network frame to a node.
+/// The size limit for [`Question::text`], and separately for [`Question::input`]. The limit is chosen so that both fields
+/// together fit into one network frame from the host to a cluster node.
 const BYTES_MAX: usize = 400 << 10;
-/// The subject of a tool call is the first of these keys that its input has. The inbox's policies (rules that answer automatically)
-/// match on the subject.
-const SUBJECTS: [&str; 9] =
+/// The JSON keys that can hold the subject of a tool call (see [`Question::subject`]). The first key in this list that has a
+/// string value in the tool's input is used.
+const SUBJECT_KEYS: [&str; 9] =
     ["command", "file_path", "filePath", "filepath", "notebook_path", "path", "url", "query", "pattern"];
-const OPTIONS: &str = "options";
-pub(super) const AT_TERMINAL: &str = "terminal";
+const KIND_OPTIONS: &str = "options";
+pub(super) const KIND_TERMINAL: &str = "terminal";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Question {
-    /// `tool` (a permission), `options`, `plan`, or `terminal` for a question that can only be answered in the program's terminal.
+    /// One of:
+    /// - `tool`: a request for permission to call a tool.
+    /// - `options`: a multiple-choice question.
+    /// - `plan`: a request to approve a plan.
+    /// - `terminal`: a question that can only be answered in the coding agent's terminal.
     pub kind: String,
     pub tool: String,
     pub text: String,
-    /// The command, path or URL that the tool would act on.
+    /// The command, path or URL that the tool would act on. Policies match on this field.
     pub subject: String,
     pub choices: Vec<String>,
-    /// The program's own screen does not show the question.
+    /// True if the coding agent's own terminal screen does not show the question.
     pub hidden: bool,
     /// The tool's input as JSON, or empty if it is too long.
     pub input: String,
 }
 
 impl Question {
-    /// A request to allow a tool call. Callers name every program's shell tool `Bash`, so that one policy covers all programs.
+    /// Builds a request for permission to call a tool. If `tool` runs shell commands, callers pass the name `Bash` for every
+    /// coding agent, so that one policy covers them all. `offers_always` adds the choice "always" to "allow" and "deny".
     pub(crate) fn permission(tool: &str, input: &Value, offers_always: bool) -> Question {
-        let subject = SUBJECTS.into_iter().find(|key| input[key].is_string());
-        // The model's description of a command is left out, because the user allows the command and not its description.
-        let is_shown = |(key, value): &(&String, &Value)| {
-            Some(key.as_str()) != subject
+        let subject_key = SUBJECT_KEYS.into_iter().find(|key| input[key].is_string());
+        // The text shows the subject first, and then the other fields of the input. The AI model's description of a shell command
+        // is left out, because the person should judge the command itself.
+        let is_listed_after_subject = |(key, value): &(&String, &Value)| {
+            Some(key.as_str()) != subject_key
                 && !value.is_null()
                 && (tool, key.as_str()) != ("Bash", "description")
         };
         let fields =
-            input.as_object().into_iter().flatten().filter(is_shown).map(|(key, value)| match value {
-                Value::String(text) if text.contains('\n') => {
-                    format!("{key}:\n  {}", text.replace('\n', "\n  "))
+            input.as_object().into_iter().flatten().filter(is_listed_after_subject).map(|(key, value)| {
+                match value {
+                    Value::String(text) if text.contains('\n') => {
+                        format!("{key}:\n  {}", text.replace('\n', "\n  "))
+                    }
+                    Value::String(text) => format!("{key}: {text}"),
+                    other => format!("{key}: {other}"),
                 }
-                Value::String(text) => format!("{key}: {text}"),
-                other => format!("{key}: {other}"),
             });
-        let subject = subject.map(|key| input[key].text().to_owned());
+        let subject = subject_key.map(|key| input[key].text().to_owned());
         let text = subject.iter().cloned().chain(fields).collect::<Vec<_>>().join("\n");
         let choices = ["allow", "deny"].into_iter().chain(offers_always.then_some("always"));
         Question {
@@ -58,12 +68,12 @@ impl Question {
         }
     }
 
-    pub(crate) fn plan(tool: &str, input: &Value) -> Question {
+    pub(crate) fn plan_approval(tool: &str, input: &Value) -> Question {
         Question::new("plan", tool, input["plan"].text().into(), ["allow", "deny"], input)
     }
 
     /// Builds a multiple-choice question from JSON of the form `{question, options: [{label, description}]}`.
-    pub(crate) fn options(input: &Value) -> Question {
+    pub(crate) fn multiple_choice(input: &Value) -> Question {
         let mut text = input["question"].text().to_owned();
         for option in input["options"].list() {
             let (label, description) = (option["label"].text(), option["description"].text());
@@ -72,16 +82,16 @@ impl Question {
             }
         }
         if input["multiSelect"] == true {
-            text += "\nSeveral may be chosen: give them as text, with commas between them.";
+            text += "\nYou can choose several options: answer with their names as text, separated by commas.";
         }
         let labels = input["options"].list().iter().map(|option| option["label"].text());
-        Question::new(OPTIONS, "", text, labels, input)
+        Question::new(KIND_OPTIONS, "", text, labels, input)
     }
 
-    /// A question that the inbox shows but cannot answer.
-    pub(crate) fn at_terminal(text: &str) -> Question {
-        let text = truncate(format!("{text}\nThe program takes this answer only in its own terminal."));
-        Question { kind: AT_TERMINAL.into(), text, ..Question::default() }
+    /// Builds a question that the inbox shows, but that must be answered in the coding agent's terminal.
+    pub(crate) fn answerable_only_at_terminal(text: &str) -> Question {
+        let text = truncate(format!("{text}\nThe coding agent accepts the answer only in its own terminal."));
+        Question { kind: KIND_TERMINAL.into(), text, ..Question::default() }
     }
 
     fn new<'a>(
@@ -93,7 +103,7 @@ impl Question {
     ) -> Question {
         Question {
             kind: kind.into(),
-            tool: readable::one_line(tool),
+            tool: transcript_text::one_line(tool),
             text: truncate(text),
             choices: choices.into_iter().map(str::to_owned).collect(),
             input: Some(input.to_string()).filter(|json| json.len() <= BYTES_MAX).unwrap_or_default(),
@@ -101,24 +111,25 @@ impl Question {
         }
     }
 
-    pub(crate) fn has_options(&self) -> bool {
-        self.kind == OPTIONS
+    pub(crate) fn is_multiple_choice(&self) -> bool {
+        self.kind == KIND_OPTIONS
     }
 
-    /// Converts an answer to the line that a person would have typed in a chat. The reason for a denial gets the prefix `no:`, so
-    /// that it can never be read as a yes.
-    pub(crate) fn as_typed(&self, answer: &Answer) -> String {
-        match answer.choice.and_then(|at| self.choices.get(at)) {
-            Some(choice) if self.has_options() || choice != "deny" => choice.clone(),
-            _ if self.has_options() => answer.text.clone(),
+    /// Converts an answer to the line of text that a person would have typed to give it. An answer has a choice, free text, or
+    /// both. Unless the question is multiple-choice, free text without an approving choice is the reason for a denial. That
+    /// reason gets the prefix `no:`, so that it can never be read as a yes.
+    pub(crate) fn answer_to_text(&self, answer: &Answer) -> String {
+        match answer.choice.and_then(|index| self.choices.get(index)) {
+            Some(choice) if self.is_multiple_choice() || choice != "deny" => choice.clone(),
+            _ if self.is_multiple_choice() => answer.text.clone(),
             _ if answer.text.trim().is_empty() => "no".into(),
             _ => format!("no: {}", answer.text),
         }
     }
 
-    /// A one-line summary for the session's status.
+    /// Describes in one line what the coding agent is waiting for. The line appears in the status of its session.
     pub(super) fn summary(&self) -> String {
-        readable::one_line(&match self.has_options() {
+        transcript_text::one_line(&match self.is_multiple_choice() {
             true => format!("an answer to: {}", self.text),
             false => format!("permission for {}: {}", self.tool, self.text),
         })

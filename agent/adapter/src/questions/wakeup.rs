@@ -1,21 +1,23 @@
-//! Wakes another process on this host when a question or its answer has been written to a file. Any process can send the datagram,
-//! and it may be lost, so it only ever means "check the files".
+//! Wakes another process on this host by sending it a datagram. A coding agent's question, and later its answer, are passed as
+//! files between the asking process and the host agent (the daemon on this host). Each side wakes the other after writing a file.
+//! Any process can send such a datagram, and datagrams can be lost, so a datagram only ever means "check the files".
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
-/// Binds the non-blocking socket on which the host's agent is woken for the program whose home directory is `dir`.
-pub fn of_agent(dir: &Path) -> Option<UnixDatagram> {
-    listen(&name_of(dir))
+/// Binds the non-blocking socket on which the host agent is woken. There is one socket for each coding agent, and `dir` is that
+/// coding agent's home directory.
+pub fn bind_host_agent_socket(dir: &Path) -> Option<UnixDatagram> {
+    listen(&socket_name(dir))
 }
 
-pub(super) fn wake_agent(dir: &Path) {
-    wake(&name_of(dir));
+pub(super) fn wake_host_agent(dir: &Path) {
+    wake(&socket_name(dir));
 }
 
-fn name_of(dir: &Path) -> String {
-    super::digest(dir.as_os_str().as_encoded_bytes())
+fn socket_name(dir: &Path) -> String {
+    super::sha256_hex(dir.as_os_str().as_encoded_bytes())
 }
 
 pub(super) fn listen(name: &str) -> Option<UnixDatagram> {
@@ -31,7 +33,8 @@ pub(super) fn wake(name: &str) {
     UnixDatagram::unbound().and_then(send).ok();
 }
 
-/// The address is abstract, because a runner under another Unix account shares no directory for sockets with the agent.
+/// Returns an address in Linux's abstract socket namespace, which needs no file. A coding agent might run under another Unix
+/// account than the host agent, and the two then have no common directory for sockets.
 #[cfg(target_os = "linux")]
 fn address(name: &str) -> io::Result<SocketAddr> {
     use std::os::linux::net::SocketAddrExt;

@@ -1,4 +1,4 @@
-//! Adapter tests that need no agent program. The tests with the real programs are in chaos/stub/tests.
+//! Adapter tests that need no coding agent. The tests with the real programs are in chaos/stub/tests.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
@@ -7,7 +7,7 @@ mod reading;
 
 use std::path::Path;
 
-use stratavore_adapter::{Kind, Mode, recognise};
+use stratavore_adapter::{Kind, Mode, recognise_kind};
 
 fn write(root: &Path, path: &str, bytes: impl AsRef<[u8]>) {
     std::fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
@@ -33,8 +33,8 @@ fn commands_are_recognised() {
         ),
         (Kind::Command, "codex login|codex exec --json resume a|opencode|opencode acp --help|mkdir acp"),
     ] {
-        lines.split('|').for_each(|line| assert_eq!(recognise(&words(line)), kind, "{line}"));
-        assert_eq!((Kind::parse(kind.name()), recognise(&kind.default_command())), (Some(kind), kind));
+        lines.split('|').for_each(|line| assert_eq!(recognise_kind(&words(line)), kind, "{line}"));
+        assert_eq!((Kind::parse(kind.name()), recognise_kind(&kind.default_command())), (Some(kind), kind));
     }
 }
 
@@ -50,6 +50,6 @@ fn the_mode_is_derived_from_the_command_line() {
         ("codex --search e hi", false, true, Mode::Task),
         ("opencode acp", false, true, Mode::Chat),
     ] {
-        assert_eq!(recognise(&words(line)).mode(&words(line), chat, tty), mode, "{line}");
+        assert_eq!(recognise_kind(&words(line)).mode(&words(line), chat, tty), mode, "{line}");
     }
 }

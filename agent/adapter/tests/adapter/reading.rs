@@ -1,4 +1,4 @@
-//! Tests of what the host's agent reads from an agent program's home directory: transcripts, status and the files for checkpoints.
+//! Tests of what the host's agent reads from a coding agent's home directory: transcripts, status and the files for checkpoints.
 
 use std::path::PathBuf;
 
@@ -63,5 +63,5 @@ fn credentials_memory_and_run_state_are_neither_transcripts_nor_checkpoint_files
     remove_run_state(dir);
     assert!(!dir.join("sessions/1.json").exists());
     assert_eq!(Kind::Claude.transcripts(dir), ["projects/a/c.jsonl"]);
-    assert_eq!(Kind::Claude.agent_files(dir), [PathBuf::from("plans/d.md")]);
+    assert_eq!(Kind::Claude.files_to_checkpoint(dir), [PathBuf::from("plans/d.md")]);
 }

@@ -4,7 +4,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
-use stratavore_checkpoint::{Checkpoint, Error, Result, Take, Taken, Vault, worktree};
+use stratavore_checkpoint::{
+    Checkpoint, CheckpointRequest, Error, NewCheckpoint, Result, Vault, clone_work_tree,
+};
 
 use crate::world::{SMALL, World, inner_home};
 
@@ -20,7 +22,7 @@ fn a_hostile_repository_runs_nothing_and_is_not_written() {
     world.take("a");
     world.restore("b");
     world.pull("fresh").ok();
-    worktree(&world.at("a"), &world.at("c"), "x").unwrap();
+    clone_work_tree(&world.at("a"), &world.at("c"), "x").unwrap();
     assert_eq!((world.files("b"), world.files("a/.git")), (world.files("a"), before));
     assert!(!world.at("ran").exists() && !world.has_stored("/trap") && !world.has_stored("/ran"));
 }
@@ -71,14 +73,15 @@ fn a_forged_checkpoint_writes_nothing_outside_its_directory() {
 #[test]
 fn bare_and_missing_trees_are_refused_and_an_empty_one_works() {
     let mut world = World::new("git init --bare; mkdir ../empty");
-    assert!(matches!(world.try_take("a", None), Err(Error::Bare { .. })));
+    assert!(matches!(world.try_take("a", None), Err(Error::BareRepository { .. })));
     assert!(matches!(world.try_take("absent", None), Err(Error::File { .. })));
     world.round_trip("empty", "b");
 }
 
-fn first(home: &Path) -> Result<Option<Taken>> {
+/// Takes the first checkpoint of the work tree `a` in `home`.
+fn first(home: &Path) -> Result<Option<NewCheckpoint>> {
     let tree = &home.join("a");
-    let take = Take {
+    let request = CheckpointRequest {
         tree,
         agent_dir: None,
         agent_files: &[],
@@ -87,7 +90,7 @@ fn first(home: &Path) -> Result<Option<Taken>> {
         histories: &[],
         secrets: &[],
     };
-    Vault::open(&home.join("vault"))?.take(&take, &|_| ())
+    Vault::open(&home.join("vault"))?.take(&request, &|_| ())
 }
 
 #[test]
@@ -96,12 +99,12 @@ fn git_is_not_installed() {
         return World::new(SMALL).rerun_in_child(&[("PATH", "/nonexistent")]);
     };
     assert!(matches!(first(&home), Err(Error::NoGit)));
-    worktree(&home.join("a"), &home.join("b"), "x").unwrap();
+    clone_work_tree(&home.join("a"), &home.join("b"), "x").unwrap();
     assert!(home.join("b/d/g").exists());
 }
 
 #[test]
-fn the_persons_ignore_file_counts_and_their_git_variables_do_not() {
+fn the_users_global_ignore_file_applies_but_their_git_variables_do_not() {
     let Some(home) = inner_home() else {
         let script = format!(
             "{SMALL}; git config --global core.excludesFile '~/ignore'; echo key >~/ignore; touch key"
@@ -143,6 +146,6 @@ fn disks_that_are_full_or_read_only() {
     mount_remount(&disk.0, MountFlags::RDONLY, "").unwrap();
     world.new_session();
     world.round_trip("disk/b", "c");
-    worktree(&world.at("disk/b"), &world.at("d"), "x").unwrap();
+    clone_work_tree(&world.at("disk/b"), &world.at("d"), "x").unwrap();
     world.git_state("d");
 }

@@ -16,7 +16,7 @@ fn session_elsewhere(script: &str, from: &str, work: &str) -> World {
 }
 
 #[test]
-fn the_branch_moves_until_the_person_uses_it() {
+fn pull_updates_the_branch_until_the_user_checks_it_out_or_commits_to_it() {
     let script = format!(
         "echo .env >.gitignore; touch .env; echo 'workspace: {{carry: [.env]}}' >.stratavore.yaml; {SMALL}"
     );
@@ -76,11 +76,11 @@ fn pull_works_into_empty_bare_and_shallow_repositories() {
         world.pull(repository).unwrap();
         assert_eq!(world.sh(repository, "git fsck --no-dangling; git rev-list --count s"), commits);
     }
-    assert!(matches!(world.pull("other"), Err(Error::Format { .. })));
+    assert!(matches!(world.pull("other"), Err(Error::ObjectFormatMismatch { .. })));
 }
 
 #[test]
-fn a_part_of_a_repository_returns_to_its_place() {
+fn work_in_a_subdirectory_is_pulled_into_the_same_subdirectory() {
     let script = format!(
         "echo '*.log' >.gitignore; {SMALL}; touch d/a.log d/kept; git add d; echo kept >d/.gitignore; save second"
     );
@@ -90,7 +90,7 @@ fn a_part_of_a_repository_returns_to_its_place() {
 }
 
 #[test]
-fn work_in_a_submodule_arrives_there() {
+fn work_in_a_submodule_is_pulled_into_the_submodule() {
     let script = format!(
         "{SMALL}; git clone . ../lib; git submodule add ../lib sub; save sub; git clone . ../without"
     );

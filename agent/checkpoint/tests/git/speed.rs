@@ -50,7 +50,7 @@ fn one_change_among_many_files() {
 
 #[test]
 fn the_first_checkpoint_is_no_larger_than_a_git_bundle() {
-    // A committed file over the limit is sent too.
+    // A committed file over the 50 MB size limit is sent too.
     let (bytes, large) = if long() { (449_000_000, 51_000_000) } else { (1_000_000, 1000) };
     let mut world = World::new(&format!(
         "git init; head -c {bytes} /dev/urandom | split -a 4 -b 100000

@@ -1,11 +1,11 @@
 //! Tests that a tree is restored identically elsewhere, whatever state it is in.
 
-use stratavore_checkpoint::Take;
+use stratavore_checkpoint::CheckpointRequest;
 
 use crate::world::{SECRET, SMALL, World};
 
 #[test]
-fn every_state_of_a_file_and_a_merge_under_way() {
+fn every_file_state_and_an_unfinished_merge_are_restored() {
     let mut world = World::new(
         r#"git init -q; git lfs install --local; git lfs track '*.bin'
         echo '*.txt text eol=crlf' >>.gitattributes; printf 'a\r\n' >crlf.txt; echo old >big.bin
@@ -39,7 +39,7 @@ fn a_rebase_can_be_continued_after_a_restore() {
         git rebase main || true",
     );
     world.round_trip("a", "b");
-    stratavore_checkpoint::branch(&world.at("b"), "new").unwrap();
+    stratavore_checkpoint::switch_to_new_branch(&world.at("b"), "new").unwrap();
     world.sh("b", "echo 4 >f; git add f; git rebase --continue");
     assert_eq!(
         world.sh("b", "git branch --show-current; git log --format=%s"),
@@ -90,7 +90,7 @@ fn submodules_and_nested_repositories() {
 }
 
 #[test]
-fn what_is_left_out_is_named_and_stays_behind() {
+fn left_out_files_are_listed_and_secrets_are_not_stored() {
     let mut world = World::new(SMALL);
     world.sh("a", r#"printf 'node_modules/\n.env*\nlocal/\n' >.gitignore; mkdir -p .git/info node_modules .GIT local/{x,y} dead
         echo mine >.git/info/exclude; echo 'gitdir: /gone' >dead/.git
@@ -130,13 +130,13 @@ fn rewind_keeps_commits_and_what_was_left_out() {
         "rm -r d f hollow; ln -s ~/outside d; mkdir -p f/deep; echo 2 >f/deep/x; chmod 600 key; save second",
     );
     let second = world.take("a").checkpoint;
-    let changes = world.vault.changes(&first, &second).unwrap();
+    let changes = world.vault.changed_files(&first, &second).unwrap();
     let changes: Vec<_> = changes.iter().map(|change| format!("{} {}", change.kind, change.path)).collect();
     assert_eq!(changes, ["added d", "deleted d/g", "deleted f", "added f/deep/x"]);
     assert_eq!(second.files_changed, 4);
     let diff = |stat| String::from_utf8(world.vault.diff(&first, &second, stat).unwrap()).unwrap();
     assert!(diff(true).contains("4 files changed") && diff(false).contains("+++ b/f/deep/x"));
-    assert_eq!(world.vault.missing(&first), []);
+    assert_eq!(world.vault.missing_packs(&first), []);
     world.vault.rewind(&first, &second, &world.at("a")).unwrap();
     assert_eq!(world.files("a"), files);
     world.sh("a", "git rm --cached later; echo later >.gitignore; echo 2 >later; echo $SECRET >key");
@@ -154,7 +154,7 @@ fn a_commit_during_a_checkpoint_leaves_files_index_and_head_consistent() {
     world.take("a");
     world.sh("a", "echo two >file");
     let (last, once) = (Some(world.last()), std::sync::Once::new());
-    let take = Take {
+    let request = CheckpointRequest {
         tree: &world.at("a"),
         agent_dir: None,
         agent_files: &[],
@@ -163,8 +163,8 @@ fn a_commit_during_a_checkpoint_leaves_files_index_and_head_consistent() {
         histories: &[],
         secrets: &[],
     };
-    let disturb = |_| once.call_once(|| drop(world.sh("a", "sleep 0.02; save second")));
-    let taken = world.vault.take(&take, &disturb).unwrap().unwrap();
+    let commit_once = |_| once.call_once(|| drop(world.sh("a", "sleep 0.02; save second")));
+    let taken = world.vault.take(&request, &commit_once).unwrap().unwrap();
     assert!(once.is_completed());
     world.vault.restore(&taken.checkpoint, &world.at("b"), &drop).unwrap();
     assert_eq!(

@@ -14,10 +14,10 @@ fn clones_share_one_history() {
     ));
     world.sh("a", "echo private-work >f; git stash; echo private-work >g; git add g");
     assert!(sent(&world.take("a")) > 200_000);
-    for (clone, adds) in [("same", false), ("behind", false), ("ahead", true)] {
+    for (clone, adds_history) in [("same", false), ("behind", false), ("ahead", true)] {
         world.new_session();
         let taken = world.round_trip(clone, &format!("{clone}2"));
-        assert!(sent(&taken) < 4000 && taken.history.is_some() == adds, "{taken:?}");
+        assert!(sent(&taken) < 4000 && taken.history.is_some() == adds_history, "{taken:?}");
         assert!(!world.has_stored("private-work"));
     }
     // The new vault has never seen the objects of the base checkpoint.
@@ -63,12 +63,12 @@ fn checkpoints_recover_from_objects_lost_to_gc_or_a_power_cut() {
     let mut world = World::new(SMALL);
     world.take("a");
     world.sh("a", "echo new >d/new; save second; sleep 0.1");
-    let within = world.try_take("a", None).unwrap().unwrap().checkpoint;
+    let mid_turn = world.try_take("a", None).unwrap().unwrap().checkpoint;
     world.sh(
         "a",
         "git reset HEAD^; rm .git/ORIG_HEAD; git reflog expire --expire=now --all; git gc --prune=now",
     );
-    world.vault.prune(&[world.last(), &within]).unwrap();
+    world.vault.prune(&[world.last(), &mid_turn]).unwrap();
     world.take("a");
     world.sh("a", "echo 2 >f; for f in ~/vault/sha1/objects/??/*; do rm -f $f; touch $f; done");
     world.round_trip("a", "b");
@@ -102,21 +102,24 @@ fn a_damaged_pack_is_asked_for_again() {
         Err(Error::MissingPack { .. })
     ));
     assert_eq!(world.sh("new", "ls -A"), "");
-    assert_eq!(vault.missing(&checkpoint), checkpoint.packs[1..]);
+    assert_eq!(vault.missing_packs(&checkpoint), checkpoint.packs[1..]);
     let vault = world.fetch(vault);
     vault.restore(&checkpoint, &world.at("new"), &|_| ()).unwrap();
-    assert!(matches!(vault.restore(&checkpoint, &world.at("new"), &|_| ()), Err(Error::Occupied { .. })));
+    assert!(matches!(
+        vault.restore(&checkpoint, &world.at("new"), &|_| ()),
+        Err(Error::DirectoryNotEmpty { .. })
+    ));
 }
 
 #[test]
-fn a_borrowed_repository_that_lacks_a_branch_serves_pull_but_not_restore() {
+fn a_borrowed_repository_that_lacks_a_branch_is_enough_for_pull_but_not_restore() {
     let mut world = World::new(&format!(
         "{SMALL}; git clone . ../other; git checkout -b side; touch s; save side; git checkout main"
     ));
     let checkpoint = world.take("a").checkpoint;
     let vault = world.new_vault();
     vault.borrow_from(&world.at("other")).unwrap();
-    assert_eq!(vault.missing(&checkpoint), checkpoint.packs[1..]);
+    assert_eq!(vault.missing_packs(&checkpoint), checkpoint.packs[1..]);
     let vault = world.fetch(vault);
     vault.pull(&checkpoint, &world.at("other"), "s", "Work", &|_| ()).unwrap();
     assert!(matches!(vault.restore(&checkpoint, &world.at("b"), &|_| ()), Err(Error::MissingPack { .. })));

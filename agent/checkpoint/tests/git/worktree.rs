@@ -1,38 +1,38 @@
 //! Tests of cloning a work tree for a session on the same machine, and of reading `.stratavore.yaml`.
 
-use stratavore_checkpoint::{Error, Settings, branch, worktree};
+use stratavore_checkpoint::{Error, Settings, clone_work_tree, switch_to_new_branch};
 
 use crate::world::{SMALL, World};
 
 #[test]
-fn a_clone_with_the_uncommitted_work() {
+fn a_clone_includes_the_uncommitted_work() {
     let world = World::new(&format!("{SMALL}; git remote add origin git@example.org:r; echo 0 >f; git stash
         printf '.env\\nout\\n' >.gitignore; echo 'workspace: {{carry: [.env]}}' >.stratavore.yaml; touch .env out
         echo 2 >f; git add f; echo 3 >f; rm d/g; git clone --bare . ../bare"));
-    worktree(&world.at("a"), &world.at("w/one"), "stratavore/one").unwrap();
+    clone_work_tree(&world.at("a"), &world.at("w/one"), "stratavore/one").unwrap();
     world.sh("a", "rm out");
     assert_eq!(world.files("a"), world.files("w/one"));
     let describe = "git status -s; git remote -v; git rev-parse HEAD";
     assert_eq!(world.sh("a", describe), world.sh("w/one", describe));
-    let own = "git branch --show-current; git stash list; find .git/objects -type f -links 1";
-    assert_eq!(world.sh("w/one", own), "stratavore/one");
-    branch(&world.at("w/one"), "two").unwrap();
+    let unshared_state = "git branch --show-current; git stash list; find .git/objects -type f -links 1";
+    assert_eq!(world.sh("w/one", unshared_state), "stratavore/one");
+    switch_to_new_branch(&world.at("w/one"), "two").unwrap();
     assert_eq!(
-        (world.sh("w/one", own), world.sh("w/one", describe)),
+        (world.sh("w/one", unshared_state), world.sh("w/one", describe)),
         ("two".into(), world.sh("a", describe))
     );
-    assert!(matches!(branch(&world.at("w/one"), "a..b"), Err(Error::Branch { .. })));
-    worktree(&world.at("bare"), &world.at("w/three"), "three").unwrap();
+    assert!(matches!(switch_to_new_branch(&world.at("w/one"), "a..b"), Err(Error::CannotSetBranch { .. })));
+    clone_work_tree(&world.at("bare"), &world.at("w/three"), "three").unwrap();
     assert_eq!(world.sh("w/three", "git status -sb; cat d/g"), "## three\n1");
-    worktree(&world.at("a"), &world.at("a/inside"), "four").unwrap();
+    clone_work_tree(&world.at("a"), &world.at("a/inside"), "four").unwrap();
     assert_eq!(world.files("a/inside"), world.files("w/one"));
 }
 
 #[test]
 fn a_directory_without_a_repository_is_copied() {
     let world = World::new("mkdir -p d/e; echo 1 >d/f; chmod 600 d/f; ln -s d l");
-    worktree(&world.at("a"), &world.at("b"), "x").unwrap();
-    branch(&world.at("b"), "y").unwrap();
+    clone_work_tree(&world.at("a"), &world.at("b"), "x").unwrap();
+    switch_to_new_branch(&world.at("b"), "y").unwrap();
     assert_eq!(world.files("a"), world.files("b"));
 }
 
@@ -45,8 +45,8 @@ fn settings_are_read_in_any_encoding_and_bad_ones_are_explained() {
         Settings::read(dir.path())
     };
     let text = "\u{feff}workspace:\r\n  carry: [.env]\r\n  setup: npm ci\r\n";
-    let wide = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<_>>();
-    for bytes in [text.into(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+    let utf16 = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<_>>();
+    for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
         assert_eq!(
             read(&bytes).unwrap(),
             Settings { carry: vec![".env".into()], setup: Some("npm ci".into()) }

@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use stratavore_checkpoint::{Checkpoint, History, Pulled, Result, Take, Taken, Vault};
+use stratavore_checkpoint::{
+    Checkpoint, CheckpointRequest, History, NewCheckpoint, PulledBranch, Result, Vault,
+};
 
 pub(crate) const SECRET: &str = "made-up-key-0123456789";
 pub(crate) const SMALL: &str = "git init -q; mkdir d; echo 1 >f; echo 1 >d/g; save first";
@@ -18,7 +20,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Runs `script` in `a`.
+    /// Creates the fixture and runs `script` in `a`.
     pub(crate) fn new(script: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let vault = Vault::open(&dir.path().join("vault")).unwrap();
@@ -55,8 +57,8 @@ impl World {
         assert!(output(command.envs(variables.iter().copied())).contains("1 passed"));
     }
 
-    pub(crate) fn try_take(&self, tree: &str, last: Option<&Checkpoint>) -> Result<Option<Taken>> {
-        let take = Take {
+    pub(crate) fn try_take(&self, tree: &str, last: Option<&Checkpoint>) -> Result<Option<NewCheckpoint>> {
+        let request = CheckpointRequest {
             tree: &self.at(tree),
             agent_dir: Some(&self.at("agent")),
             agent_files: &["plans".into(), "todo/s.json".into(), "absent".into()],
@@ -65,13 +67,16 @@ impl World {
             histories: &self.histories,
             secrets: &[SECRET.into(), "1".into()],
         };
-        self.vault.take(&take, &|_| ())
+        self.vault.take(&request, &|_| ())
     }
 
     /// Takes a checkpoint and moves its new packs to `store`, as the agent does at the end of a turn.
     #[track_caller]
-    pub(crate) fn take(&mut self, tree: &str) -> Taken {
-        let taken = self.try_take(tree, self.base.as_ref()).unwrap().expect("a change");
+    pub(crate) fn take(&mut self, tree: &str) -> NewCheckpoint {
+        let taken = self
+            .try_take(tree, self.base.as_ref())
+            .unwrap()
+            .expect("the tree has changed since the last checkpoint");
         for pack in &taken.new_packs {
             let (from, to) = (self.vault.pack_path(pack), self.at("store").join(&pack.name));
             fs::rename(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
@@ -93,8 +98,9 @@ impl World {
         (self.vault, self.base) = (self.new_vault(), None);
     }
 
+    /// Copies the packs of the last checkpoint that `vault` lacks from `store` into it.
     pub(crate) fn fetch(&self, vault: Vault) -> Vault {
-        for pack in vault.missing(self.last()) {
+        for pack in vault.missing_packs(self.last()) {
             fs::copy(self.at("store").join(&pack.name), vault.pack_path(&pack)).unwrap();
         }
         vault
@@ -109,7 +115,7 @@ impl World {
 
     /// Takes a checkpoint of `from`, restores it in `to`, and asserts that files and git state are equal.
     #[track_caller]
-    pub(crate) fn round_trip(&mut self, from: &str, to: &str) -> Taken {
+    pub(crate) fn round_trip(&mut self, from: &str, to: &str) -> NewCheckpoint {
         let taken = self.take(from);
         self.restore(to);
         assert_eq!(self.files(from), self.files(to));
@@ -120,7 +126,7 @@ impl World {
     }
 
     /// Pulls the last checkpoint into `repository` as the branch `s`.
-    pub(crate) fn pull(&self, repository: &str) -> Result<Pulled> {
+    pub(crate) fn pull(&self, repository: &str) -> Result<PulledBranch> {
         let vault = self.new_vault();
         vault.borrow_from(&self.at(repository))?;
         self.fetch(vault).pull(self.last(), &self.at(repository), "s", "Work", &|_| ())
@@ -143,10 +149,10 @@ impl World {
         )
     }
 
-    /// Whether any object that the session's vault has fetched holds `words`.
-    pub(crate) fn has_stored(&self, words: &str) -> bool {
+    /// Whether any object that the session's vault has fetched contains `text`.
+    pub(crate) fn has_stored(&self, text: &str) -> bool {
         let dir = self.vault.pack_path(&self.last().packs[0]).with_file_name("../sha1");
-        self.sh(dir.to_str().unwrap(), "git --git-dir=. cat-file --batch-all-objects --batch").contains(words)
+        self.sh(dir.to_str().unwrap(), "git --git-dir=. cat-file --batch-all-objects --batch").contains(text)
     }
 }
 
@@ -162,6 +168,7 @@ pub(crate) fn inner_home() -> Option<PathBuf> {
     std::env::var_os("INNER_HOME").map(PathBuf::from)
 }
 
-pub(crate) fn sent(taken: &Taken) -> u64 {
+/// The number of bytes that this checkpoint uploads.
+pub(crate) fn sent(taken: &NewCheckpoint) -> u64 {
     taken.new_packs.iter().map(|pack| pack.bytes).sum()
 }

@@ -1,5 +1,6 @@
-//! Manages a runner's *leaf*: the cgroup v2 directory that contains all of its processes, so that they can be killed or frozen
-//! together. This needs no cgroup controllers, so it also works on hybrid systems, where all controllers belong to cgroup v1.
+//! Manages the *leaf* of a runner (a command that the cluster runs). The leaf is the cgroup v2 directory that contains all the
+//! runner's processes, so that they can be killed or frozen together. This needs no cgroup controllers, so it also works on
+//! hybrid systems, where all controllers belong to cgroup v1.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -20,7 +21,7 @@ impl Leaf {
     /// Creates the leaf (and its parents).
     ///
     /// # Errors
-    /// When there is no writable v2 hierarchy there, or one without `cgroup.kill` (before Linux 5.14).
+    /// Fails if `path` is not in a writable cgroup v2 hierarchy, or if the kernel has no `cgroup.kill` (before Linux 5.14).
     pub fn create(path: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(path)?;
         Self::open(path)
@@ -29,7 +30,7 @@ impl Leaf {
     /// Opens a leaf that exists.
     ///
     /// # Errors
-    /// As [`Leaf::create`].
+    /// Fails in the same cases as [`Leaf::create`].
     pub fn open(path: &Path) -> io::Result<Self> {
         let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(path)?;
         let kill = OpenOptions::new().write(true).open(path.join("cgroup.kill"))?;
@@ -48,8 +49,8 @@ impl Leaf {
         self.kill.as_fd()
     }
 
-    /// Sends KILL to every process in the leaf and below, at once and without a race against forks. Returns false if the
-    /// leaf has been removed. Only an empty leaf can be removed, so no process is left then either.
+    /// Sends SIGKILL to every process in the leaf and below, at once and without a race against forks. Returns false if the leaf
+    /// has been removed. In that case there was nothing to kill, because only an empty leaf can be removed.
     pub fn kill(&self) -> bool {
         (&self.kill).write_all(b"1").is_ok()
     }
@@ -57,21 +58,21 @@ impl Leaf {
     /// Lets frozen processes run again.
     pub fn thaw(&self) {
         // An error is ignored: a kernel that cannot thaw has not frozen anything either.
-        drop(self.freeze(false));
+        drop(self.set_frozen(false));
     }
 
     /// Freezes or thaws every process of the leaf.
     ///
     /// # Errors
-    /// Where the kernel cannot do that.
-    pub fn freeze(&self, frozen: bool) -> io::Result<()> {
+    /// Fails if `cgroup.freeze` cannot be written, for example because the kernel lacks it.
+    pub fn set_frozen(&self, frozen: bool) -> io::Result<()> {
         let mut freeze = OpenOptions::new().write(true).open(self.path.join("cgroup.freeze"))?;
         freeze.write_all(if frozen { b"1" } else { b"0" })
     }
 
-    /// Processes in the leaf now.
+    /// The ids of the processes that are in the leaf now.
     #[must_use]
-    pub fn processes(&self) -> Vec<i32> {
+    pub fn process_ids(&self) -> Vec<i32> {
         let Ok(text) = std::fs::read_to_string(self.path.join("cgroup.procs")) else { return Vec::new() };
         text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
     }

@@ -1,12 +1,13 @@
-//! Finds every descendant of a process through /proc. If that process is a subreaper, no descendant can escape, because an orphan
-//! becomes its child. A caller can therefore kill them all: it kills what is found, and searches again until nothing is found.
+//! Finds every descendant of a process through /proc. If that process is a subreaper (see `PR_SET_CHILD_SUBREAPER`), the kernel
+//! makes it the parent of every orphaned descendant, so none can escape the search. A caller can therefore kill them all: it
+//! kills what is found, and searches again until nothing is found.
 
 use std::collections::BTreeMap;
 use std::fs;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// All living descendants of `root`, parents before children.
+/// The pids of all descendants of `root`, parents before children.
 #[must_use]
 pub fn descendants(root: i32) -> Vec<i32> {
     if fs::metadata(format!("/proc/{root}/task/{root}/children")).is_ok() {
@@ -18,10 +19,10 @@ pub fn descendants(root: i32) -> Vec<i32> {
         }
         return found;
     }
-    by_scan(root)
+    descendants_by_full_scan(root)
 }
 
-/// Children of all threads of a process.
+/// The child processes that any thread of the process `pid` has started.
 fn children(pid: i32) -> Vec<i32> {
     let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else { return Vec::new() };
     let mut found = Vec::new();
@@ -32,10 +33,10 @@ fn children(pid: i32) -> Vec<i32> {
     found
 }
 
-/// Finds the descendants by scanning all processes, for kernels without `children` files.
-fn by_scan(root: i32) -> Vec<i32> {
+/// Finds the descendants by scanning all processes, for kernels that lack `/proc/<pid>/task/<tid>/children`.
+fn descendants_by_full_scan(root: i32) -> Vec<i32> {
     let mut by_parent: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for pid in all() {
+    for pid in all_pids() {
         if let Some(stat) = Stat::read(pid) {
             by_parent.entry(stat.parent).or_default().push(pid);
         }
@@ -49,9 +50,9 @@ fn by_scan(root: i32) -> Vec<i32> {
     found
 }
 
-/// Every process id of this host that we may see.
+/// The ids of all processes that are visible in /proc.
 #[must_use]
-pub fn all() -> Vec<i32> {
+pub fn all_pids() -> Vec<i32> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
@@ -66,6 +67,7 @@ pub fn signal_all(pids: &[i32], signal: Signal) {
 /// What `/proc/<pid>/stat` says of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stat {
+    /// The command name, as in `/proc/<pid>/comm`.
     pub name: String,
     /// The kernel's state letter, such as `R` for running or `Z` for a zombie.
     pub state: char,
@@ -78,13 +80,14 @@ pub struct Stat {
 }
 
 impl Stat {
-    /// `None` when the process is gone.
+    /// Reads `/proc/<pid>/stat`. Returns `None` if the process no longer exists.
     #[must_use]
     pub fn read(pid: i32) -> Option<Self> {
         Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }
 
-    /// The name may contain anything, parentheses and blanks included, so the fields start after the last parenthesis.
+    /// Parses the content of a `stat` file. The command name is in parentheses and can itself contain parentheses and spaces,
+    /// so the remaining fields start after the last `)`.
     fn parse(text: &str) -> Option<Self> {
         let (head, tail) = text.rsplit_once(')')?;
         let name = head.split_once('(')?.1.to_owned();
@@ -98,9 +101,9 @@ impl Stat {
         })
     }
 
-    /// Whether it still runs (a zombie only waits to be reaped).
+    /// Whether the process has not exited yet. A zombie counts as exited.
     #[must_use]
-    pub const fn alive(&self) -> bool {
+    pub const fn is_alive(&self) -> bool {
         !matches!(self.state, 'Z' | 'X')
     }
 }
@@ -108,8 +111,9 @@ impl Stat {
 /// Describes each of `pids` that is still alive as `PID NAME`.
 #[must_use]
 pub fn describe_living(pids: &[i32]) -> Vec<String> {
-    let living = |pid: &i32| Stat::read(*pid).filter(Stat::alive).map(|stat| format!("{pid} {}", stat.name));
-    pids.iter().filter_map(living).collect()
+    let describe_if_alive =
+        |pid: &i32| Stat::read(*pid).filter(Stat::is_alive).map(|stat| format!("{pid} {}", stat.name));
+    pids.iter().filter_map(describe_if_alive).collect()
 }
 
 #[cfg(test)]
@@ -124,7 +128,7 @@ mod tests {
             (stat.name.as_str(), stat.parent, stat.session, stat.start_ticks),
             ("a) b (c)", 7, 43, 98765)
         );
-        assert!(Stat::parse("42 (torn").is_none());
+        assert!(Stat::parse("42 (truncated").is_none());
     }
 
     #[test]
@@ -138,7 +142,7 @@ mod tests {
         }
         let sleeper = children(shell)[0];
         assert!(descendants(root).contains(&sleeper));
-        assert!(by_scan(root).contains(&sleeper));
+        assert!(descendants_by_full_scan(root).contains(&sleeper));
         signal_all(&[shell, sleeper], Signal::KILL);
         child.wait().unwrap();
     }

@@ -1,13 +1,16 @@
-//! A *fence* keeps a runner's processes together, so that all of them can be found and killed. The runner's *shim* sets the fence
-//! up; the shim is the process that owns the runner's terminal. There are three kinds of fence:
+//! A *fence* keeps together the processes of a *runner* (a command that the cluster runs), so that all of them can be found and
+//! killed. It is created by the runner's *shim*, the process that starts the command and owns its terminal. There are three kinds
+//! of fence:
 //!
-//! | fence | how all processes are killed | how they die when the shim dies (rule P11 in docs/protocol.md) |
+//! | fence | how all processes are killed | what kills them if the shim dies (rule P11 in docs/protocol.md) |
 //! |---|---|---|
-//! | `cgroup` | by `cgroup.kill` in the runner's own cgroup v2, its *leaf* | the shim's parent process writes `cgroup.kill` |
-//! | `pidns` | by killing pid 1 of the runner's PID namespace | pid 1 has SIGKILL as its parent-death signal |
-//! | `weak` | one by one; the shim is a subreaper, so it finds every descendant | they do not |
+//! | `cgroup` | by writing to `cgroup.kill` in the runner's own v2 cgroup, the *leaf* | the shim's parent, with `cgroup.kill` |
+//! | `pidns` | by killing pid 1 of the runner's PID namespace | the kernel, which sends SIGKILL to that pid 1 |
+//! | `weak` | one by one; the shim is a subreaper, so it finds every descendant | nothing |
 //!
-//! With `cgroup` and `pidns` the shim also kills its descendants one by one, because a process may leave its cgroup.
+//! With `pidns`, the namespace's pid 1 is a child of the shim, and has SIGKILL as its parent-death signal.
+//!
+//! With `cgroup` and `pidns` the shim also kills its descendants one by one, because a process can escape from its cgroup.
 
 pub mod cgroup;
 pub mod descendants;
@@ -16,7 +19,7 @@ pub(super) mod guardian;
 use std::io;
 use std::path::Path;
 
-use super::wire::FenceOrder;
+use super::wire::FenceSettings;
 use cgroup::Leaf;
 
 /// The kind of a fence.
@@ -42,45 +45,50 @@ impl Kind {
 /// The fence resources created for one runner before its command starts.
 #[derive(Debug)]
 pub struct Fence {
-    /// The runner's own cgroup v2, or `None` if the fence is of another kind.
+    /// The runner's own v2 cgroup, or `None` if the fence is not of the kind `cgroup`.
     pub leaf: Option<Leaf>,
-    /// The runner's cgroup v1 directories, which are removed at the end.
+    /// The runner's cgroup v1 directories, which [`Fence::remove`] removes.
     v1_dirs: Vec<String>,
     /// The path of the file that counts OOM kills.
-    oom_counter: String,
-    /// The OOM counter's value at the start, if the counter is shared with other processes. `None` if it is the runner's own.
-    shared_oom_kills: Option<u64>,
+    oom_counter_path: String,
+    /// The count in that file before the command started, if the file also counts the OOM kills of other processes. `None` if it
+    /// counts only this runner's OOM kills.
+    shared_counter_baseline: Option<u64>,
 }
 
 impl Fence {
-    /// Creates the leaf and sets the resource limits, as `order` specifies. If the leaf cannot be created, another kind of fence is used.
-    /// If a limit cannot be set, that is an error, because the command would run without it.
+    /// Creates the runner's cgroups and sets its resource limits, as `settings` specifies. Failing to create the leaf is not an
+    /// error: `leaf` is then `None`, and the shim uses another kind of fence. Failing to set a limit is an error, because the
+    /// command must not run without its limits.
     ///
     /// # Errors
     /// When a cgroup file cannot be written; the error names it.
-    pub fn prepare(order: &FenceOrder) -> io::Result<Self> {
-        let leaf = if order.cgroup.is_empty() { None } else { Leaf::create(Path::new(&order.cgroup)).ok() };
+    pub fn prepare(settings: &FenceSettings) -> io::Result<Self> {
+        let leaf =
+            if settings.cgroup.is_empty() { None } else { Leaf::create(Path::new(&settings.cgroup)).ok() };
         let with_path =
             |path: &str, error: io::Error| io::Error::new(error.kind(), format!("{path}: {error}"));
         // These are the cgroup v1 directories that the command will join.
-        for dir in &order.join {
+        for dir in &settings.v1_cgroups {
             std::fs::create_dir_all(dir).map_err(|error| with_path(dir, error))?;
         }
-        for limit in &order.limits {
+        for limit in &settings.limits {
             std::fs::write(&limit.path, &limit.value).map_err(|error| with_path(&limit.path, error))?;
         }
-        let is_shared = order.oom_counter.is_empty();
-        let oom_counter = if is_shared { &order.shared_oom_counter } else { &order.oom_counter }.clone();
-        let shared_oom_kills = is_shared.then(|| oom_kills(&oom_counter));
-        Ok(Self { leaf, v1_dirs: order.join.clone(), oom_counter, shared_oom_kills })
+        // Without a counter for this runner alone, fall back to a counter that is shared with other processes.
+        let is_shared = settings.oom_counter.is_empty();
+        let oom_counter_path =
+            if is_shared { &settings.shared_oom_counter } else { &settings.oom_counter }.clone();
+        let shared_counter_baseline = is_shared.then(|| read_oom_kills(&oom_counter_path));
+        Ok(Self { leaf, v1_dirs: settings.v1_cgroups.clone(), oom_counter_path, shared_counter_baseline })
     }
 
-    /// Whether the kernel has OOM-killed a process of this runner. A counter that is shared with other processes is trusted only if the
-    /// command died of SIGKILL (`was_killed`).
+    /// Whether the kernel has OOM-killed a process of this runner. A rise of a shared counter might be due to some other process,
+    /// so it counts only if `command_got_sigkill` is true.
     #[must_use]
-    pub fn oom_killed(&self, was_killed: bool) -> bool {
-        (was_killed || self.shared_oom_kills.is_none())
-            && oom_kills(&self.oom_counter) > self.shared_oom_kills.unwrap_or(0)
+    pub fn oom_killed(&self, command_got_sigkill: bool) -> bool {
+        (command_got_sigkill || self.shared_counter_baseline.is_none())
+            && read_oom_kills(&self.oom_counter_path) > self.shared_counter_baseline.unwrap_or(0)
     }
 
     /// Removes the runner's cgroups. Its processes must have exited.
@@ -89,14 +97,15 @@ impl Fence {
             leaf.remove();
         }
         for dir in &self.v1_dirs {
-            // This fails only if a process survived, and the record of the runner's exit already names that process.
+            // The error is ignored. Removal fails only if a process has survived, and the shim already reports surviving
+            // processes when it records the runner's exit.
             drop(std::fs::remove_dir(dir));
         }
     }
 }
 
-/// Reads the number of OOM kills from the cgroup file at the path `counter`; 0 if it cannot be read.
-fn oom_kills(counter: &str) -> u64 {
-    let text = std::fs::read_to_string(counter).unwrap_or_default();
+/// Reads the number of OOM kills from the cgroup file at `path`. Returns 0 if the file cannot be read.
+fn read_oom_kills(path: &str) -> u64 {
+    let text = std::fs::read_to_string(path).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok()).unwrap_or(0)
 }

@@ -1,5 +1,6 @@
-//! The code that runs between fork and exec of a runner's command. The parent is the *shim*, the process that owns the runner's
-//! terminal. If the runner gets a PID namespace, the forked child becomes its *init* (pid 1) and forks the command in turn.
+//! The code that runs between fork and exec of a *runner*, a command that the cluster runs on this host. The parent is the
+//! *shim*, the process that owns the runner's terminal. If the runner gets a PID namespace, the forked child becomes the
+//! namespace's *init* (pid 1) and forks the command in turn.
 
 use std::ffi::{CStr, CString, c_char};
 use std::io;
@@ -7,7 +8,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use rustix::process::Pid;
 
-use super::{Side, close_all_but, exit_now, fork, set_name, side, wait_with};
+use super::{Side, close_all_but, exit_now, fork, set_name, side_from_fork_result, wait_with};
 use crate::shim::ended::WaitResult;
 use crate::shim::failure::StartStep;
 
@@ -17,19 +18,19 @@ const SIGNAL_MAX: i32 = 64;
 /// Which namespaces the command gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Namespaces {
-    /// The shim's own.
+    /// No new namespaces; the command shares the shim's.
     Shared,
     /// A PID namespace with our init as its pid 1, and a mount namespace for its `/proc`.
     Pid,
-    /// The same inside a user namespace that maps only the caller.
-    User,
+    /// Like `Pid`, but inside a new user namespace that maps only the shim's user and group ids.
+    PidAndUser,
 }
 
-/// Everything a command needs, made before the fork.
+/// Everything that the child needs to start the command. It is all prepared before the fork.
 #[derive(Debug)]
-pub(crate) struct Child<'a> {
+pub(crate) struct ChildSetup<'a> {
     /// The paths to try to execute, in order: the candidates from PATH.
-    pub(crate) programs: Vec<CString>,
+    pub(crate) program_candidates: Vec<CString>,
     pub(crate) argv: Vec<CString>,
     pub(crate) env: Vec<CString>,
     pub(crate) workdir: CString,
@@ -37,54 +38,56 @@ pub(crate) struct Child<'a> {
     pub(crate) stdio: [BorrowedFd<'a>; 3],
     /// Whether stdin is a terminal, which then becomes the controlling terminal.
     pub(crate) tty: bool,
-    /// A pipe on which the child waits for one byte from the shim before it execs. End of file means that the shim died.
-    pub(crate) gate: BorrowedFd<'a>,
-    /// A pipe on which a failure is reported; a successful exec closes it.
-    pub(crate) report: BorrowedFd<'a>,
-    /// A pipe on which the init of a PID namespace reports the command's end.
-    pub(crate) init_report: Option<BorrowedFd<'a>>,
+    /// A pipe on which the child waits for one byte from the shim before it execs. This lets the shim record the child's pid
+    /// before the command runs. End of file means that the shim died.
+    pub(crate) exec_gate: BorrowedFd<'a>,
+    /// A pipe on which the child reports a failed start to the shim. A successful exec closes the pipe.
+    pub(crate) failure_pipe: BorrowedFd<'a>,
+    /// A pipe on which the init of a PID namespace reports the command's exit status to the shim.
+    pub(crate) exit_status_pipe: Option<BorrowedFd<'a>>,
     pub(crate) namespaces: Namespaces,
     /// Directory of the v2 cgroup to start in.
     pub(crate) cgroup: Option<BorrowedFd<'a>>,
-    /// `cgroup.procs` files of v1 controllers to enter.
-    pub(crate) join: Vec<BorrowedFd<'a>>,
-    /// The command's `oom_score_adj`; none keeps the shim's.
+    /// The `cgroup.procs` files of the v1 cgroups that the command must join.
+    pub(crate) v1_cgroup_procs: Vec<BorrowedFd<'a>>,
+    /// The command's `oom_score_adj`. With `None`, the command inherits the shim's.
     pub(crate) oom_score_adj: Option<Vec<u8>>,
     /// `uid_map` and `gid_map` lines of a user namespace.
-    pub(crate) maps: (Vec<u8>, Vec<u8>),
-    /// The Unix user to run as; none keeps the shim's.
+    pub(crate) id_maps: (Vec<u8>, Vec<u8>),
+    /// The Unix user to run as. With `None`, the command inherits the shim's.
     pub(crate) uid: Option<u32>,
 }
 
-impl Child<'_> {
+impl ChildSetup<'_> {
     /// Forks the command, or the init that will fork it. Returns in the shim only.
     pub(crate) fn spawn(&self) -> io::Result<Pid> {
-        let argv = pointers(&self.argv);
-        let env = pointers(&self.env);
-        // A script without a `#!` line is run by /bin/sh, as execvp does. `exec` fills in the script's path.
-        let mut script: Vec<*const c_char> = vec![c"/bin/sh".as_ptr(), std::ptr::null()];
-        script.extend(argv.iter().skip(1));
+        let argv = null_terminated_pointers(&self.argv);
+        let env = null_terminated_pointers(&self.env);
+        // A script without a `#!` line is run by /bin/sh, as in execvp. `Self::exec` replaces the null entry with the script's
+        // path.
+        let mut shell_argv: Vec<*const c_char> = vec![c"/bin/sh".as_ptr(), std::ptr::null()];
+        shell_argv.extend(argv.iter().skip(1));
         let pid = self.clone3()?;
-        match side(pid)? {
+        match side_from_fork_result(pid)? {
             Side::Parent(pid) => Ok(pid),
             Side::Child => {
                 let (step, errno) = if self.namespaces == Namespaces::Shared {
-                    self.run_command(&argv, &env, &mut script)
+                    self.run_command(&argv, &env, &mut shell_argv)
                 } else {
-                    self.run_init(&argv, &env, &mut script)
+                    self.run_init(&argv, &env, &mut shell_argv)
                 };
                 self.fail(step, errno)
             }
         }
     }
 
-    /// Forks a child that starts inside its cgroup and namespaces. Moving it into the cgroup afterwards would wait for an RCU grace
-    /// period in the kernel.
+    /// Forks a child that starts inside its cgroup and namespaces. Moving the child into the cgroup afterwards would be slow,
+    /// because the kernel waits for an RCU grace period on each move.
     fn clone3(&self) -> io::Result<i64> {
         let flags = match self.namespaces {
             Namespaces::Shared => 0,
             Namespaces::Pid => libc::CLONE_NEWPID | libc::CLONE_NEWNS,
-            Namespaces::User => libc::CLONE_NEWPID | libc::CLONE_NEWNS | libc::CLONE_NEWUSER,
+            Namespaces::PidAndUser => libc::CLONE_NEWPID | libc::CLONE_NEWNS | libc::CLONE_NEWUSER,
         };
         let mut flags = u64::try_from(flags).unwrap_or(0);
         // SAFETY: clone_args is plain data; with stack 0 and no CLONE_VM this is a fork (see `fork`).
@@ -106,22 +109,22 @@ impl Child<'_> {
     }
 
     /// Sets up the process and executes the command. Returns only on failure, with the failed step and its errno.
-    /// `script` is the argv for /bin/sh, in case the program is a script without a `#!` line.
+    /// `shell_argv` is the argv for /bin/sh, in case the program is a script without a `#!` line.
     fn run_command(
         &self,
         argv: &[*const c_char],
         env: &[*const c_char],
-        script: &mut [*const c_char],
+        shell_argv: &mut [*const c_char],
     ) -> (StartStep, i32) {
-        // SAFETY: between fork and exec, single-threaded; every pointer was made before the fork and is NUL-terminated
-        // or a null-terminated array; descriptors are open in this process.
+        // SAFETY: this runs between fork and exec, in a single thread. Every pointer was made before the fork, and points to a
+        // NUL-terminated string or a null-terminated array. The descriptors are open in this process.
         unsafe {
             // Writing "0" to a `cgroup.procs` file moves the writer into that cgroup.
-            for procs in &self.join {
+            for procs in &self.v1_cgroup_procs {
                 libc::write(procs.as_raw_fd(), c"0".as_ptr().cast(), 1);
             }
             if let Some(value) = &self.oom_score_adj {
-                // An error is ignored; raising the value, the usual case, is always allowed.
+                // Errors are ignored. The value is usually higher than the shim's, and the kernel always allows raising it.
                 write_file(c"/proc/self/oom_score_adj", value).ok();
             }
             libc::setsid();
@@ -133,7 +136,7 @@ impl Child<'_> {
                     return (StartStep::Terminal, errno());
                 }
             }
-            restore_signals();
+            reset_signals();
             // The shim has turned transparent huge pages off for itself. The command must not inherit that.
             libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0);
             if !self.wait_for_gate() {
@@ -150,29 +153,30 @@ impl Child<'_> {
             if libc::chdir(self.workdir.as_ptr()) < 0 {
                 return (StartStep::Workdir, errno());
             }
-            (StartStep::Program, self.exec(argv, env, script))
+            (StartStep::Program, self.exec(argv, env, shell_argv))
         }
     }
 
-    /// Tries the programs in order; returns the most informative errno.
+    /// Tries to execute each candidate path in order. If all fail, returns the most informative errno.
     ///
     /// # Safety
-    /// As [`Child::run_command`].
+    /// `argv`, `env` and `shell_argv` must be null-terminated arrays of pointers to NUL-terminated strings. The exception is
+    /// `shell_argv[1]`, which this function sets.
     unsafe fn exec(
         &self,
         argv: &[*const c_char],
         env: &[*const c_char],
-        script: &mut [*const c_char],
+        shell_argv: &mut [*const c_char],
     ) -> i32 {
         let mut best_errno = libc::ENOENT;
-        for program in &self.programs {
+        for program in &self.program_candidates {
             // SAFETY: null-terminated arrays of NUL-terminated strings, all alive.
             unsafe {
                 libc::execve(program.as_ptr(), argv.as_ptr(), env.as_ptr());
                 match errno() {
                     libc::ENOEXEC => {
-                        script[1] = program.as_ptr();
-                        libc::execve(c"/bin/sh".as_ptr(), script.as_ptr(), env.as_ptr());
+                        shell_argv[1] = program.as_ptr();
+                        libc::execve(c"/bin/sh".as_ptr(), shell_argv.as_ptr(), env.as_ptr());
                         best_errno = libc::ENOEXEC;
                     }
                     libc::ENOENT | libc::ENOTDIR => {}
@@ -184,64 +188,65 @@ impl Child<'_> {
         best_errno
     }
 
-    /// Waits on the `gate` pipe. Returns true when the shim allows the exec, and false when it has died.
+    /// Waits on the `exec_gate` pipe. Returns true when the shim allows the exec, and false when it has died.
     fn wait_for_gate(&self) -> bool {
         let mut byte = 0u8;
         loop {
             // SAFETY: reads one byte into a local.
-            let read = unsafe { libc::read(self.gate.as_raw_fd(), (&raw mut byte).cast(), 1) };
+            let read = unsafe { libc::read(self.exec_gate.as_raw_fd(), (&raw mut byte).cast(), 1) };
             if read >= 0 || errno() != libc::EINTR {
                 return read == 1;
             }
         }
     }
 
-    /// Runs as pid 1 of the namespace: dies with the shim, reaps orphans, reports the command's exit, and exits after the last process.
-    /// The command itself must not be pid 1, because the kernel would not deliver SIGTERM to it.
+    /// Runs the init, pid 1 of the namespace. The init forks the command, reaps orphans and reports the command's exit status. It
+    /// exits after the last process in the namespace, or is killed when the shim dies. The command itself must not be pid 1,
+    /// because the kernel delivers SIGTERM to pid 1 only if that process has a handler for it.
     fn run_init(
         &self,
         argv: &[*const c_char],
         env: &[*const c_char],
-        script: &mut [*const c_char],
+        shell_argv: &mut [*const c_char],
     ) -> (StartStep, i32) {
         set_name(c"stratavore-init");
-        if let Err(errno) = self.enter_namespace() {
+        if let Err(errno) = self.set_up_namespaces() {
             return (StartStep::Namespace, errno);
         }
-        let command = match fork() {
-            Ok(Side::Child) => return self.run_command(argv, env, script),
-            Ok(Side::Parent(command)) => command,
+        let command_pid = match fork() {
+            Ok(Side::Child) => return self.run_command(argv, env, shell_argv),
+            Ok(Side::Parent(pid)) => pid,
             Err(error) => return (StartStep::Namespace, error.raw_os_error().unwrap_or(libc::EAGAIN)),
         };
-        let Some(report) = self.init_report else { exit_now(127) };
-        close_all_but(&[report.as_raw_fd()]);
+        let Some(status_pipe) = self.exit_status_pipe else { exit_now(127) };
+        close_all_but(&[status_pipe.as_raw_fd()]);
         loop {
-            // With no options, this blocks until a child ends.
+            // The 0 means no wait options, so this blocks until a child ends.
             match wait_with(0) {
-                WaitResult::Ended(pid, ended) if pid == command => {
-                    let bytes = ended.report();
-                    // SAFETY: writes from a local buffer; a pipe takes the report's 32 bytes at once.
+                WaitResult::Ended(pid, exit) if pid == command_pid => {
+                    let bytes = exit.encode();
+                    // SAFETY: writes from a local buffer. The report has only 32 bytes, so the write to the pipe is atomic.
                     unsafe {
-                        libc::write(report.as_raw_fd(), bytes.as_ptr().cast(), bytes.len());
+                        libc::write(status_pipe.as_raw_fd(), bytes.as_ptr().cast(), bytes.len());
                     }
                 }
                 WaitResult::NoChildren => exit_now(0),
-                WaitResult::Ended(..) | WaitResult::Nothing => {}
+                WaitResult::Ended(..) | WaitResult::NoneExited => {}
             }
         }
     }
 
     /// Prepares the new namespaces from inside: ties the init's life to the shim's, writes the id maps, and mounts a new `/proc`.
-    fn enter_namespace(&self) -> Result<(), i32> {
+    fn set_up_namespaces(&self) -> Result<(), i32> {
         // SAFETY: constant strings and owned buffers; affects only this process and its own mount namespace.
         unsafe {
             if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) < 0 {
                 return Err(errno());
             }
-            if self.namespaces == Namespaces::User {
+            if self.namespaces == Namespaces::PidAndUser {
                 write_file(c"/proc/self/setgroups", b"deny")?;
-                write_file(c"/proc/self/uid_map", &self.maps.0)?;
-                write_file(c"/proc/self/gid_map", &self.maps.1)?;
+                write_file(c"/proc/self/uid_map", &self.id_maps.0)?;
+                write_file(c"/proc/self/gid_map", &self.id_maps.1)?;
             }
             let none = std::ptr::null();
             // New mounts on the host still appear in this namespace, but ours do not appear on the host.
@@ -260,20 +265,21 @@ impl Child<'_> {
 
     /// Reports the failed step to the shim, and exits.
     fn fail(&self, step: StartStep, errno: i32) -> ! {
-        let bytes = step.report(errno);
+        let bytes = step.encode_report(errno);
         // SAFETY: writes from a local buffer.
         unsafe {
-            libc::write(self.report.as_raw_fd(), bytes.as_ptr().cast(), bytes.len());
+            libc::write(self.failure_pipe.as_raw_fd(), bytes.as_ptr().cast(), bytes.len());
         }
         exit_now(127)
     }
 }
 
-/// A flag of clone3 since Linux 5.7. It is defined here because its value does not fit the type that `libc` gives the other flags.
+/// A flag of clone3 since Linux 5.7. It is defined here because its value does not fit the type that `libc` gives the other
+/// flags.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
 /// A null-terminated array of pointers to `strings`, as execve takes it.
-fn pointers(strings: &[CString]) -> Vec<*const c_char> {
+fn null_terminated_pointers(strings: &[CString]) -> Vec<*const c_char> {
     strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect()
 }
 
@@ -281,9 +287,10 @@ fn errno() -> i32 {
     io::Error::last_os_error().raw_os_error().unwrap_or(0)
 }
 
-/// Resets all signal dispositions and the signal mask, as a new program expects. This uses raw system calls, because the C library
-/// hides the two signals that it uses itself, and a parent may have left them ignored.
-fn restore_signals() {
+/// Resets all signal dispositions and the signal mask, as a new program expects. A parent process might have set any signal to be
+/// ignored, even the two that the C library reserves. The library's wrappers refuse to change those two, so this function uses
+/// raw system calls.
+fn reset_signals() {
     // The kernel's `struct sigaction` (handler, flags, restorer, mask), all zero, which means SIG_DFL.
     let default = [0usize; 4];
     // A signal mask that blocks nothing.
@@ -299,8 +306,10 @@ fn restore_signals() {
     }
 }
 
+/// Writes `content` to an existing file. The error is the errno.
+///
 /// # Safety
-/// Between fork and exec, single-threaded.
+/// Call this only between fork and exec, when the process has a single thread.
 unsafe fn write_file(path: &CStr, content: &[u8]) -> Result<(), i32> {
     // SAFETY: a NUL-terminated path and a buffer with its length; the descriptor is closed here.
     unsafe {

@@ -1,6 +1,10 @@
-//! Reads a runner's output log from a given offset, also while the log is being written. The parent module describes the format: the
-//! log is a series of files (*segments*) made of frames, and an *offset* counts the bytes of the runner's output. A *position*
-//! counts the bytes of a file. A `HEAD` frame begins a segment and gives its time. A `GAP` frame stands for output that was not recorded.
+//! Reads the output log of a *runner* (a command that the cluster runs), even while the log is being written.
+//!
+//! The log is a series of files (*segments*) made of frames; the parent module has the details. `OUT` and `ERR` frames hold
+//! output. A `HEAD` frame begins a segment and holds a timestamp, a `GAP` frame stands for output that was not recorded, and an
+//! `END` frame ends the log. The oldest segments are deleted as the log grows.
+//!
+//! An *offset* counts bytes of the runner's output. A *position* counts bytes of a file.
 
 use std::fs::File;
 use std::io;
@@ -8,26 +12,27 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::super::wire::{CHUNK_BYTES_MAX, Stream};
-use super::{FRAME_HEADER, Header, PAYLOAD_MAX, kind, segment_path, segments};
+use super::{FRAME_HEADER_BYTES, Header, PAYLOAD_MAX, kind, list_segment_offsets, segment_path};
 
-/// The size of a cursor's read buffer. It holds many small frames (often one keystroke each), or one of the largest usual size.
+/// The size of a cursor's read buffer. The buffer holds many small frames (often one keystroke each), or one frame with
+/// `CHUNK_BYTES_MAX` bytes of output. Larger frames are read directly from the file.
 const BUFFER_BYTES: usize = CHUNK_BYTES_MAX + 4096;
 
-/// A position in one segment, at a frame boundary.
+/// Reads the frames of one segment in order. It always stands at a frame boundary.
 #[derive(Debug)]
 pub struct Cursor {
     file: File,
     /// The offset of the segment's first output byte.
-    first: u64,
+    first_offset: u64,
     /// The file position of the next frame.
     position: u64,
     /// The output offset of the next frame.
     offset: u64,
-    /// The time in the segment's `HEAD` frame. Each frame stores its own time relative to it, as `dt_ms`.
-    wall_ms: u64,
+    /// The timestamp in the segment's `HEAD` frame. Each frame's `dt_ms` is the number of milliseconds since that timestamp.
+    head_wall_ms: u64,
     read_buffer: Vec<u8>,
     /// The file position of the first byte in `read_buffer`.
-    buffer_at: u64,
+    buffer_position: u64,
 }
 
 /// The output in one frame, or a part of it.
@@ -44,69 +49,72 @@ pub struct Piece {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame {
     pub header: Header,
-    /// Offset of its first byte of output.
+    /// The offset of the frame's first output byte.
     pub offset: u64,
     /// When the frame was written, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
     /// The file position of the payload.
-    payload_at: u64,
+    payload_position: u64,
 }
 
 impl Cursor {
-    /// Opens a cursor at the start of a segment. `first` is the offset of its first output byte.
+    /// Opens a cursor at the start of a segment. `first_offset` is the offset of the segment's first output byte.
     ///
     /// # Errors
-    /// When it cannot be opened.
-    pub fn open(path: &Path, first: u64) -> io::Result<Self> {
+    /// When the file cannot be opened.
+    pub fn open(path: &Path, first_offset: u64) -> io::Result<Self> {
         let file = File::open(path)?;
         Ok(Self {
             file,
-            first,
+            first_offset,
             position: 0,
-            offset: first,
-            wall_ms: 0,
+            offset: first_offset,
+            head_wall_ms: 0,
             read_buffer: Vec::new(),
-            buffer_at: 0,
+            buffer_position: 0,
         })
     }
 
-    /// Byte position in the file, after the last complete frame passed.
+    /// The file position of the next frame.
     #[must_use]
     pub const fn position(&self) -> u64 {
         self.position
     }
 
-    /// Output offset at this position.
+    /// The output offset of the next frame.
     #[must_use]
     pub const fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Returns the frame at the cursor and moves past it; `None` at the end of the written data. A partial frame counts as not written.
+    /// Returns the frame at the cursor and moves past it, or returns `None` at the end of the written data. A partly written
+    /// frame is treated as not written yet.
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn skip_frame(&mut self) -> io::Result<Option<Frame>> {
-        let Some(header) = self.whole_frame()? else { return Ok(None) };
-        let payload_at = self.position + FRAME_HEADER as u64;
+    pub fn read_frame(&mut self) -> io::Result<Option<Frame>> {
+        let Some(header) = self.complete_frame_header()? else { return Ok(None) };
+        let payload_position = self.position + FRAME_HEADER_BYTES as u64;
         let frame = Frame {
             header,
             offset: self.offset,
-            wall_ms: self.wall_ms.saturating_add(u64::from(header.dt_ms)),
-            payload_at,
+            wall_ms: self.head_wall_ms.saturating_add(u64::from(header.dt_ms)),
+            payload_position,
         };
         if matches!(header.kind, kind::GAP | kind::HEAD) {
-            // The payload of these two kinds is at most two numbers of 8 bytes. That of `HEAD` begins with the time.
-            let payload = self.buffered(payload_at, header.length.min(16)).unwrap_or_default();
-            let (advance, wall) = (header.advance(payload), payload.first_chunk::<8>().copied());
-            self.offset += advance;
-            if let (kind::HEAD, Some(wall)) = (header.kind, wall) {
-                self.wall_ms = u64::from_le_bytes(wall);
+            // The payload of these two kinds is at most two numbers of 8 bytes. A `HEAD` payload begins with the timestamp.
+            let payload = self.buffered(payload_position, header.length.min(16)).unwrap_or_default();
+            let (output_length, timestamp_bytes) =
+                (header.output_length(payload), payload.first_chunk::<8>().copied());
+            self.offset += output_length;
+            if let (kind::HEAD, Some(timestamp_bytes)) = (header.kind, timestamp_bytes) {
+                self.head_wall_ms = u64::from_le_bytes(timestamp_bytes);
             }
         } else {
-            self.offset += header.advance(&[]);
+            // `output_length` needs the payload only for a `GAP` frame, whose payload holds the length of the gap.
+            self.offset += header.output_length(&[]);
         }
-        self.position = payload_at + header.length as u64;
+        self.position = payload_position + header.length as u64;
         Ok(Some(frame))
     }
 
@@ -116,18 +124,19 @@ impl Cursor {
     /// When the file cannot be read.
     pub fn payload(&self, frame: &Frame, from: usize, to: usize) -> io::Result<Vec<u8>> {
         let length = to.min(frame.header.length).saturating_sub(from).min(PAYLOAD_MAX);
-        let at = frame.payload_at + from as u64;
-        if let Some(bytes) = self.buffered(at, length) {
+        let position = frame.payload_position + from as u64;
+        if let Some(bytes) = self.buffered(position, length) {
             return Ok(bytes.to_vec());
         }
         let mut data = vec![0; length];
-        self.file.read_exact_at(&mut data, at)?;
+        self.file.read_exact_at(&mut data, position)?;
         Ok(data)
     }
 
     /// The header at the cursor, if its frame is complete.
-    fn whole_frame(&mut self) -> io::Result<Option<Header>> {
-        // A complete frame never changes; a partial one may have been truncated since the buffer was filled.
+    fn complete_frame_header(&mut self) -> io::Result<Option<Header>> {
+        // Use the buffer only if it holds the complete frame. A complete frame never changes, but the writer might have removed a
+        // partly written frame since the buffer was filled.
         if let Some(header) = self.header().filter(|header| self.frame_end(*header) <= self.buffer_end()) {
             return Ok(Some(header));
         }
@@ -137,45 +146,47 @@ impl Cursor {
         if end <= self.buffer_end() {
             return Ok(Some(header));
         }
-        // The frame is larger than the buffer; it is complete if its last byte exists.
-        let whole = self.read_buffer.len() == BUFFER_BYTES && read_up_to(&self.file, &mut [0], end - 1)? == 1;
-        Ok(whole.then_some(header))
+        // The frame does not end in the buffer. If the buffer is full, the frame is just too large for it, and is complete if its
+        // last byte exists in the file.
+        let is_complete =
+            self.read_buffer.len() == BUFFER_BYTES && read_up_to(&self.file, &mut [0], end - 1)? == 1;
+        Ok(is_complete.then_some(header))
     }
 
     fn header(&self) -> Option<Header> {
-        Header::decode(self.buffered(self.position, FRAME_HEADER)?.first_chunk()?)
+        Header::decode(self.buffered(self.position, FRAME_HEADER_BYTES)?.first_chunk()?)
     }
 
     const fn frame_end(&self, header: Header) -> u64 {
-        self.position + (FRAME_HEADER + header.length) as u64
+        self.position + (FRAME_HEADER_BYTES + header.length) as u64
     }
 
     const fn buffer_end(&self) -> u64 {
-        self.buffer_at + self.read_buffer.len() as u64
+        self.buffer_position + self.read_buffer.len() as u64
     }
 
-    /// Fills the read buffer from file position `at` on.
-    fn fill_buffer(&mut self, at: u64) -> io::Result<()> {
+    /// Fills the read buffer with the file's bytes from `position` on.
+    fn fill_buffer(&mut self, position: u64) -> io::Result<()> {
         let mut read_buffer = std::mem::take(&mut self.read_buffer);
         read_buffer.resize(BUFFER_BYTES, 0);
-        let read = read_up_to(&self.file, &mut read_buffer, at)?;
+        let read = read_up_to(&self.file, &mut read_buffer, position)?;
         read_buffer.truncate(read);
         self.read_buffer = read_buffer;
-        self.buffer_at = at;
+        self.buffer_position = position;
         Ok(())
     }
 
-    fn buffered(&self, at: u64, length: usize) -> Option<&[u8]> {
-        let start = usize::try_from(at.checked_sub(self.buffer_at)?).ok()?;
+    fn buffered(&self, position: u64, length: usize) -> Option<&[u8]> {
+        let start = usize::try_from(position.checked_sub(self.buffer_position)?).ok()?;
         self.read_buffer.get(start..start.checked_add(length)?)
     }
 }
 
-/// Reads from position `at` until the buffer is full or the file ends, and returns the number of bytes read.
-fn read_up_to(file: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
+/// Reads from `position` until the buffer is full or the file ends, and returns the number of bytes read.
+fn read_up_to(file: &File, buffer: &mut [u8], position: u64) -> io::Result<usize> {
     let mut read = 0;
     while read < buffer.len() {
-        match file.read_at(&mut buffer[read..], at + read as u64) {
+        match file.read_at(&mut buffer[read..], position + read as u64) {
             Ok(0) => break,
             Ok(n) => read += n,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -190,46 +201,54 @@ fn read_up_to(file: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
 pub struct LogReader {
     dir: PathBuf,
     /// The offset of the next byte to return.
-    next: u64,
+    next_offset: u64,
     cursor: Option<Cursor>,
-    /// The frame that holds `next`, when only part of it was taken.
-    partial: Option<Frame>,
+    /// The frame that holds `next_offset`, if only part of its output has been returned.
+    partly_read_frame: Option<Frame>,
     /// How many bytes of output were skipped because the log does not have them.
-    missing: u64,
+    missing_bytes: u64,
     /// Whether the `END` frame has been read.
-    ended: bool,
+    has_ended: bool,
 }
 
 impl LogReader {
-    /// A reader whose first byte will be the one at `from`, or the oldest one that is left.
+    /// Creates a reader that starts at the offset `from`. If that output has been deleted, it starts at the oldest remaining
+    /// output.
     #[must_use]
     pub fn new(log_dir: &Path, from: u64) -> Self {
-        Self { dir: log_dir.into(), next: from, cursor: None, partial: None, missing: 0, ended: false }
+        Self {
+            dir: log_dir.into(),
+            next_offset: from,
+            cursor: None,
+            partly_read_frame: None,
+            missing_bytes: 0,
+            has_ended: false,
+        }
     }
 
-    /// Offset of the byte that comes next.
+    /// The offset of the next byte to return.
     #[must_use]
     pub const fn next_offset(&self) -> u64 {
-        self.next
+        self.next_offset
     }
 
-    /// Bytes that were skipped so far because they were never recorded or already rotated away.
+    /// How many bytes have been skipped because they were never recorded, or because their segment was deleted.
     #[must_use]
-    pub const fn missing(&self) -> u64 {
-        self.missing
+    pub const fn missing_bytes(&self) -> u64 {
+        self.missing_bytes
     }
 
-    /// Whether the end mark has been passed: nothing more will ever come.
+    /// Whether the `END` frame has been read. No more output follows it.
     #[must_use]
-    pub const fn ended(&self) -> bool {
-        self.ended
+    pub const fn has_ended(&self) -> bool {
+        self.has_ended
     }
 
-    /// The next piece of output, at most `max` bytes; `None` when there is no more for now.
+    /// The next piece of output, at most `max_bytes` bytes; `None` when there is no more for now.
     ///
     /// # Errors
     /// When the log cannot be read.
-    pub fn read(&mut self, max: usize) -> io::Result<Option<Piece>> {
+    pub fn read(&mut self, max_bytes: usize) -> io::Result<Option<Piece>> {
         loop {
             if self.cursor.is_none() && !self.seek()? {
                 return Ok(None);
@@ -240,86 +259,95 @@ impl LogReader {
                 }
                 continue;
             };
-            if let Some(piece) = self.take(frame, max)? {
+            if let Some(piece) = self.output_from_frame(frame, max_bytes)? {
                 return Ok(Some(piece));
             }
         }
     }
 
-    /// Returns up to `max` bytes of the frame's output, from `self.next` on. Returns `None` if the frame has no such output.
-    fn take(&mut self, frame: Frame, max: usize) -> io::Result<Option<Piece>> {
+    /// Returns up to `max_bytes` bytes of the frame's output, starting at `self.next_offset`. Returns `None` if the frame has no
+    /// output at or after that offset.
+    fn output_from_frame(&mut self, frame: Frame, max_bytes: usize) -> io::Result<Option<Piece>> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         let stream = match frame.header.kind {
             kind::OUT => Stream::Out,
             kind::ERR => Stream::Err,
             kind::END => {
-                self.ended = true;
+                self.has_ended = true;
                 return Ok(None);
             }
             _ => {
                 let gap_end = cursor.offset();
-                if frame.header.kind == kind::GAP && gap_end > self.next {
-                    self.missing += gap_end - self.next.max(frame.offset);
-                    self.next = gap_end;
+                if frame.header.kind == kind::GAP && gap_end > self.next_offset {
+                    self.missing_bytes += gap_end - self.next_offset.max(frame.offset);
+                    self.next_offset = gap_end;
                 }
                 return Ok(None);
             }
         };
         let end = frame.offset + frame.header.length as u64;
-        if end <= self.next {
+        if end <= self.next_offset {
             return Ok(None);
         }
-        if frame.offset > self.next {
-            self.missing += frame.offset - self.next;
-            self.next = frame.offset;
+        if frame.offset > self.next_offset {
+            self.missing_bytes += frame.offset - self.next_offset;
+            self.next_offset = frame.offset;
         }
-        let from = usize::try_from(self.next - frame.offset).unwrap_or(usize::MAX);
-        let data = cursor.payload(&frame, from, from.saturating_add(max))?;
-        let piece = Piece { offset: self.next, stream, wall_ms: frame.wall_ms, data };
-        self.next += piece.data.len() as u64;
-        if self.next < end {
-            self.partial = Some(frame);
+        let from = usize::try_from(self.next_offset - frame.offset).unwrap_or(usize::MAX);
+        let data = cursor.payload(&frame, from, from.saturating_add(max_bytes))?;
+        let piece = Piece { offset: self.next_offset, stream, wall_ms: frame.wall_ms, data };
+        self.next_offset += piece.data.len() as u64;
+        if self.next_offset < end {
+            self.partly_read_frame = Some(frame);
         }
         Ok(Some(piece))
     }
 
-    /// Opens the segment that holds `next`, or the oldest one; false when there is none.
+    /// Opens the segment that holds `next_offset`, or else the oldest segment. Returns false if the log has no segments.
     fn seek(&mut self) -> io::Result<bool> {
-        let segment_starts = segments(&self.dir)?;
+        let segment_starts = list_segment_offsets(&self.dir)?;
         let Some(oldest) = segment_starts.first() else { return Ok(false) };
-        let first = segment_starts.iter().rev().find(|first| **first <= self.next).unwrap_or(oldest);
-        if *first > self.next {
-            self.missing += first - self.next;
-            self.next = *first;
+        let segment_start = segment_starts
+            .iter()
+            .rev()
+            .find(|segment_start| **segment_start <= self.next_offset)
+            .unwrap_or(oldest);
+        if *segment_start > self.next_offset {
+            self.missing_bytes += segment_start - self.next_offset;
+            self.next_offset = *segment_start;
         }
-        match Cursor::open(&segment_path(&self.dir, *first), *first) {
+        match Cursor::open(&segment_path(&self.dir, *segment_start), *segment_start) {
             Ok(cursor) => self.cursor = Some(cursor),
-            // Rotated away between the listing and the open: list again.
+            // The segment was deleted after it was listed, so list the segments again.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return self.seek(),
             Err(error) => return Err(error),
         }
         Ok(true)
     }
 
-    /// The next frame. After `None`, `self.cursor` says why: if it is set, there is no more data yet; if not, the segment is finished
-    /// and the caller must seek again.
+    /// Returns the next frame. After a result of `None`, there is no more data yet if `self.cursor` is still set. If
+    /// `self.cursor` was cleared, the segment is finished and the caller must seek again.
     fn next_frame(&mut self) -> io::Result<Option<Frame>> {
-        if let Some(frame) = self.partial.take() {
+        if let Some(frame) = self.partly_read_frame.take() {
             return Ok(Some(frame));
         }
         let Some(cursor) = &mut self.cursor else { return Ok(None) };
-        if let Some(frame) = cursor.skip_frame()? {
+        if let Some(frame) = cursor.read_frame()? {
             return Ok(Some(frame));
         }
-        let Some(later) = segments(&self.dir)?.into_iter().find(|first| *first > cursor.first) else {
+        let Some(next_segment_start) = list_segment_offsets(&self.dir)?
+            .into_iter()
+            .find(|segment_start| *segment_start > cursor.first_offset)
+        else {
             return Ok(None);
         };
-        // A later segment exists, so this one is final: anything appended since the check above is there now.
-        if let Some(frame) = cursor.skip_frame()? {
+        // A later segment exists, so the current segment can no longer grow. Read once more, in case a frame was appended after
+        // the read above.
+        if let Some(frame) = cursor.read_frame()? {
             return Ok(Some(frame));
         }
-        self.missing += later.saturating_sub(self.next);
-        self.next = self.next.max(later);
+        self.missing_bytes += next_segment_start.saturating_sub(self.next_offset);
+        self.next_offset = self.next_offset.max(next_segment_start);
         self.cursor = None;
         Ok(None)
     }

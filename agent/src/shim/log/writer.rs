@@ -1,8 +1,10 @@
-//! Appends to a runner's output log. A write error never stops the runner: output that cannot be written is counted as dropped.
+//! Appends to the output log of a *runner*, a command that the cluster runs on this host. A write error never stops the runner:
+//! output that cannot be written is counted as dropped.
 //!
-//! The parent module describes the format. The log is a *ring* of files, called *segments*: when there are too many, the oldest is
-//! deleted. An *offset* counts the bytes of the runner's output. A segment is a sequence of *frames*. A `HEAD` frame sets the base time,
-//! and each frame's `dt_ms` counts from it. A `GAP` frame stands for dropped output.
+//! The parent module describes the format. The log is a *ring* of files, called *segments*: when there are too many segments, the
+//! oldest is deleted. An *offset* is a position in the runner's output, in bytes. A segment is a sequence of *frames*. A `HEAD`
+//! frame sets the *base time*, and each frame's `dt_ms` is the number of milliseconds since that time. A `GAP` frame stands for
+//! dropped output.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -13,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 use super::reader::Cursor;
 use super::{
-    FRAME_HEADER, Header, PAYLOAD_MAX, SEGMENT_BYTES, SEGMENTS, kind, segment_path, segments, wall_ms,
+    FRAME_HEADER_BYTES, Header, PAYLOAD_MAX, SEGMENT_BYTES, SEGMENTS_KEPT, kind, list_segment_offsets,
+    segment_path, wall_ms,
 };
 
 /// How large the ring may get.
@@ -26,7 +29,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { segment_bytes: SEGMENT_BYTES, segments: SEGMENTS }
+        Self { segment_bytes: SEGMENT_BYTES, segments: SEGMENTS_KEPT }
     }
 }
 
@@ -42,25 +45,25 @@ pub struct LogWriter {
     ring: VecDeque<u64>,
     /// The open segment.
     file: File,
-    /// The length of the open segment, counting whole frames only.
-    length: u64,
+    /// The length of the open segment in bytes, counting whole frames only.
+    segment_length: u64,
     /// Whether this writer has written a `HEAD` frame.
     has_head: bool,
-    /// The wall-clock time in the last `HEAD` frame, from which `dt_ms` counts.
-    origin_ms: u64,
-    /// The offset after the last byte of output, recorded or not.
+    /// The base time: the wall-clock time in the last `HEAD` frame.
+    base_time_ms: u64,
+    /// The offset after the last byte of output, including dropped output.
     offset: u64,
     /// The number of dropped bytes that no `GAP` frame accounts for yet.
-    missing: u64,
-    /// The number of all bytes that this writer has dropped.
+    pending_gap_bytes: u64,
+    /// The total number of bytes that this writer has dropped.
     dropped: u64,
     /// A reused buffer for the frame that is being written.
     frame: Vec<u8>,
 }
 
 impl LogWriter {
-    /// Opens the log, creating it when it is new. A log that exists is continued: a torn frame at its end is cut off.
-    /// Nothing is written before there is something to record.
+    /// Opens the log, or creates it if it does not exist. An existing log is continued; a partly written frame at its end is cut
+    /// off first. Opening writes no frames.
     ///
     /// # Errors
     /// When the directory or the first segment cannot be made.
@@ -68,28 +71,27 @@ impl LogWriter {
         fs::create_dir_all(dir)?;
         let dir_handle = File::open(dir)?;
         let dir = PathBuf::from(format!("/proc/self/fd/{}", dir_handle.as_raw_fd()));
-        let mut ring: VecDeque<u64> = segments(&dir)?.into();
-        let (length, offset) = match ring.back() {
-            Some(first_offset) => repair(&segment_path(&dir, *first_offset), *first_offset)?,
+        let mut ring: VecDeque<u64> = list_segment_offsets(&dir)?.into();
+        let (segment_length, offset) = match ring.back() {
+            Some(first_offset) => truncate_partial_frame(&segment_path(&dir, *first_offset), *first_offset)?,
             None => {
                 ring.push_back(0);
                 (0, 0)
             }
         };
         let file = open_segment(&segment_path(&dir, ring.back().copied().unwrap_or(0)))?;
-        let (missing, dropped) = (0, 0);
         Ok(Self {
             dir,
             _dir_handle: dir_handle,
             limits,
             ring,
             file,
-            length,
+            segment_length,
             has_head: false,
-            origin_ms: 0,
+            base_time_ms: 0,
             offset,
-            missing,
-            dropped,
+            pending_gap_bytes: 0,
+            dropped: 0,
             frame: Vec::new(),
         })
     }
@@ -100,40 +102,41 @@ impl LogWriter {
         &self.dir
     }
 
-    /// Offset after the last byte of output, recorded or not.
+    /// Offset after the last byte of output, including dropped output.
     #[must_use]
-    pub const fn end(&self) -> u64 {
+    pub const fn end_offset(&self) -> u64 {
         self.offset
     }
 
-    /// Output bytes that were not recorded.
+    /// The number of output bytes that were dropped.
     #[must_use]
-    pub const fn dropped(&self) -> u64 {
+    pub const fn dropped_bytes(&self) -> u64 {
         self.dropped
     }
 
     /// Offset of the oldest byte still on disk.
     #[must_use]
-    pub fn oldest(&self) -> u64 {
+    pub fn oldest_offset(&self) -> u64 {
         self.ring.front().copied().unwrap_or(0)
     }
 
-    /// Records output of `stream_kind` ([`kind::OUT`] or [`kind::ERR`]); never fails.
-    pub fn output(&mut self, stream_kind: u8, data: &[u8]) {
+    /// Records output from stdout or stderr; `stream_kind` is [`kind::OUT`] or [`kind::ERR`]. Output that cannot be written is
+    /// dropped.
+    pub fn record_output(&mut self, stream_kind: u8, data: &[u8]) {
         for piece in data.chunks(PAYLOAD_MAX) {
             self.rotate_if_full();
-            if self.has_capacity() && self.close_gap() && self.append(stream_kind, piece).is_ok() {
+            if self.has_capacity() && self.write_pending_gap() && self.append(stream_kind, piece).is_ok() {
                 self.offset += piece.len() as u64;
             } else {
                 self.offset += piece.len() as u64;
-                self.missing += piece.len() as u64;
+                self.pending_gap_bytes += piece.len() as u64;
                 self.dropped += piece.len() as u64;
             }
         }
     }
 
-    /// Records a change of the terminal's size; lost silently on a full disk.
-    pub fn resize(&mut self, rows: u16, cols: u16) {
+    /// Records a change of the terminal's size. If the disk is full, the change is silently lost.
+    pub fn record_resize(&mut self, rows: u16, cols: u16) {
         let mut payload = [0; 4];
         payload[..2].copy_from_slice(&rows.to_le_bytes());
         payload[2..].copy_from_slice(&cols.to_le_bytes());
@@ -141,8 +144,8 @@ impl LogWriter {
     }
 
     /// Marks the end of the output.
-    pub fn end_of_output(&mut self) {
-        if self.close_gap() {
+    pub fn record_end(&mut self) {
+        if self.write_pending_gap() {
             self.append_metadata(kind::END, &[]);
         }
     }
@@ -152,43 +155,47 @@ impl LogWriter {
         drop(self.append(kind, payload));
     }
 
-    /// Writes a `GAP` frame if one is pending. Returns whether none is pending any more.
-    fn close_gap(&mut self) -> bool {
-        if self.missing > 0 && self.append(kind::GAP, &self.missing.to_le_bytes()).is_ok() {
-            self.missing = 0;
+    /// Writes a `GAP` frame if dropped output is not accounted for yet. Returns false if that write fails.
+    fn write_pending_gap(&mut self) -> bool {
+        if self.pending_gap_bytes > 0 && self.append(kind::GAP, &self.pending_gap_bytes.to_le_bytes()).is_ok()
+        {
+            self.pending_gap_bytes = 0;
         }
-        self.missing == 0
+        self.pending_gap_bytes == 0
     }
 
     fn write_head(&mut self, now_ms: u64) {
         let mut payload = [0; 16];
         payload[..8].copy_from_slice(&now_ms.to_le_bytes());
         payload[8..].copy_from_slice(&self.offset.to_le_bytes());
-        self.origin_ms = now_ms;
+        self.base_time_ms = now_ms;
         self.has_head = true;
         self.append_metadata(kind::HEAD, &payload);
     }
 
-    /// Whether the open segment may grow. If no new segment can be created (the directory was removed), the open one is capped at the
-    /// size of the whole log.
+    /// Whether the open segment has room for more output. If no new segment can be created, for example because the directory was
+    /// removed, the open segment keeps growing, but only up to the size limit of the whole log.
     fn has_capacity(&self) -> bool {
-        self.length < self.limits.segment_bytes.saturating_mul(self.limits.segments.max(1) as u64)
+        self.segment_length < self.limits.segment_bytes.saturating_mul(self.limits.segments.max(1) as u64)
     }
 
-    /// Starts a new segment if the open one is full. Only written bytes count, so a full disk never rotates good segments away.
+    /// Starts a new segment if the open one has reached `segment_bytes`, and then deletes the oldest segments if there are too
+    /// many. Only bytes that were written count towards that size. So while output is being dropped for lack of disk space, the
+    /// open segment does not grow, and the old segments are kept.
     fn rotate_if_full(&mut self) {
-        if self.length < self.limits.segment_bytes || self.ring.back() == Some(&self.offset) {
+        // A segment is named after its first offset, so a new one cannot begin at the same offset as the open one.
+        if self.segment_length < self.limits.segment_bytes || self.ring.back() == Some(&self.offset) {
             return;
         }
         let path = segment_path(&self.dir, self.offset);
         let Ok(file) = open_segment(&path) else { return };
         // A pending gap must be recorded in the old segment, since the new one is named by the offset after the gap.
-        if !self.close_gap() {
+        if !self.write_pending_gap() {
             drop(fs::remove_file(path));
             return;
         }
         self.file = file;
-        self.length = 0;
+        self.segment_length = 0;
         self.ring.push_back(self.offset);
         while self.ring.len() > self.limits.segments.max(1) {
             if let Some(oldest) = self.ring.pop_front() {
@@ -202,23 +209,24 @@ impl LogWriter {
     fn append(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let now_ms = wall_ms();
         let since_head =
-            |origin_ms| now_ms.checked_sub(origin_ms).and_then(|dt_ms| u32::try_from(dt_ms).ok());
-        // `dt_ms` cannot express a clock that was set back, or more than 49 days; both need a new `HEAD` frame.
-        if !self.has_head || since_head(self.origin_ms).is_none() {
+            |base_time_ms| now_ms.checked_sub(base_time_ms).and_then(|dt_ms| u32::try_from(dt_ms).ok());
+        // `dt_ms` is a `u32`, so it cannot be negative or exceed 49 days. If the clock was set back or that much time has passed,
+        // a new `HEAD` frame is needed.
+        if !self.has_head || since_head(self.base_time_ms).is_none() {
             self.write_head(now_ms);
         }
-        let dt_ms = since_head(self.origin_ms).unwrap_or(0);
+        let dt_ms = since_head(self.base_time_ms).unwrap_or(0);
         self.frame.clear();
         self.frame.extend_from_slice(&Header { kind, length: payload.len(), dt_ms }.encode());
         self.frame.extend_from_slice(payload);
         match self.file.write_all(&self.frame) {
             Ok(()) => {
-                self.length += (FRAME_HEADER + payload.len()) as u64;
+                self.segment_length += (FRAME_HEADER_BYTES + payload.len()) as u64;
                 Ok(())
             }
             Err(error) => {
-                // Half a frame may have been written; readers stop at it, so truncate it.
-                self.file.set_len(self.length)?;
+                // Part of the frame might have been written. Readers would stop there, so cut that part off.
+                self.file.set_len(self.segment_length)?;
                 Err(error)
             }
         }
@@ -229,10 +237,11 @@ fn open_segment(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// Cuts a torn frame off the end of a segment. Returns the segment's new length, and the output offset at its end.
-fn repair(path: &Path, first_offset: u64) -> io::Result<(u64, u64)> {
+/// Cuts a partly written frame off the end of a segment. Returns the segment's new length, and the output offset at the segment's
+/// end.
+fn truncate_partial_frame(path: &Path, first_offset: u64) -> io::Result<(u64, u64)> {
     let mut cursor = Cursor::open(path, first_offset)?;
-    while cursor.skip_frame()?.is_some() {}
+    while cursor.read_frame()?.is_some() {}
     let (length, offset) = (cursor.position(), cursor.offset());
     if fs::metadata(path)?.len() > length {
         OpenOptions::new().write(true).open(path)?.set_len(length)?;
@@ -245,17 +254,18 @@ mod tests {
     use super::super::reader::{LogReader, Piece};
     use super::*;
 
-    /// Reads from offset `from` to the end, in pieces of at most `max` bytes. Also returns how many bytes were missing.
+    /// Reads from offset `from` to the end, in pieces of at most `max` bytes. Also returns how many bytes in that range were
+    /// dropped or deleted.
     fn read_to_end(dir: &Path, from: u64, max: usize) -> (Vec<Piece>, u64) {
         let mut reader = LogReader::new(dir, from);
         let mut pieces = Vec::new();
         while let Some(piece) = reader.read(max).unwrap() {
             pieces.push(piece);
         }
-        (pieces, reader.missing())
+        (pieces, reader.missing_bytes())
     }
 
-    fn bytes(pieces: &[Piece]) -> Vec<u8> {
+    fn concat_data(pieces: &[Piece]) -> Vec<u8> {
         pieces.iter().flat_map(|piece| piece.data.clone()).collect()
     }
 
@@ -264,19 +274,19 @@ mod tests {
     }
 
     #[test]
-    fn every_offset_reads_to_the_end_without_loss_or_repetition() {
+    fn reading_from_any_offset_loses_and_repeats_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits { segment_bytes: 500, segments: 100 }).unwrap();
         let text = numbered_lines(300);
         for chunk in text.chunks(37) {
-            log.output(kind::OUT, chunk);
-            log.resize(10, 20);
+            log.record_output(kind::OUT, chunk);
+            log.record_resize(10, 20);
         }
-        assert_eq!(log.end(), text.len() as u64);
-        assert!(segments(dir.path()).unwrap().len() > 5);
+        assert_eq!(log.end_offset(), text.len() as u64);
+        assert!(list_segment_offsets(dir.path()).unwrap().len() > 5);
         for from in (0..text.len()).step_by(13) {
             let (pieces, missing) = read_to_end(dir.path(), from as u64, 11);
-            assert_eq!(bytes(&pieces), text[from..], "from {from}");
+            assert_eq!(concat_data(&pieces), text[from..], "from {from}");
             assert_eq!(missing, 0);
             assert!(pieces.iter().all(|piece| piece.data.len() <= 11));
         }
@@ -288,42 +298,46 @@ mod tests {
         let mut log = LogWriter::open(dir.path(), Limits { segment_bytes: 1000, segments: 3 }).unwrap();
         let text = numbered_lines(1000);
         for chunk in text.chunks(100) {
-            log.output(kind::OUT, chunk);
+            log.record_output(kind::OUT, chunk);
         }
-        assert_eq!(segments(dir.path()).unwrap().len(), 3);
+        assert_eq!(list_segment_offsets(dir.path()).unwrap().len(), 3);
         let (pieces, missing) = read_to_end(dir.path(), 0, 4096);
-        assert_eq!(missing, log.oldest());
-        assert_eq!(bytes(&pieces), text[usize::try_from(missing).unwrap()..]);
+        assert_eq!(missing, log.oldest_offset());
+        assert_eq!(concat_data(&pieces), text[usize::try_from(missing).unwrap()..]);
     }
 
     #[test]
     fn a_log_truncated_anywhere_can_be_reopened_and_continued() {
         let source = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(source.path(), Limits::default()).unwrap();
-        log.output(kind::OUT, b"first ");
-        log.output(kind::OUT, b"second ");
+        log.record_output(kind::OUT, b"first ");
+        log.record_output(kind::OUT, b"second ");
         let whole = fs::read(segment_path(source.path(), 0)).unwrap();
         for cut in 0..=whole.len() {
             let dir = tempfile::tempdir().unwrap();
             fs::write(segment_path(dir.path(), 0), &whole[..cut]).unwrap();
             let mut log = LogWriter::open(dir.path(), Limits::default()).unwrap();
-            let kept = usize::try_from(log.end()).unwrap();
-            assert!([0, 6, 13].contains(&kept), "cut {cut} kept {kept}");
-            log.output(kind::OUT, b"third");
+            let kept = usize::try_from(log.end_offset()).unwrap();
+            assert!(
+                [0, 6, 13].contains(&kept),
+                "truncating the file to {cut} bytes kept {kept} bytes of output"
+            );
+            log.record_output(kind::OUT, b"third");
             let (pieces, missing) = read_to_end(dir.path(), 0, 100);
-            assert_eq!(bytes(&pieces), [&b"first second "[..kept], b"third"].concat());
+            assert_eq!(concat_data(&pieces), [&b"first second "[..kept], b"third"].concat());
             assert_eq!(missing, 0);
         }
     }
 
     #[test]
-    fn a_gap_keeps_offsets_right() {
+    fn offsets_stay_correct_after_dropped_output() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits::default()).unwrap();
-        log.output(kind::OUT, b"abc");
-        log.missing = 1000;
+        log.record_output(kind::OUT, b"abc");
+        // Simulates 1000 dropped bytes.
+        log.pending_gap_bytes = 1000;
         log.offset += 1000;
-        log.output(kind::ERR, b"def");
+        log.record_output(kind::ERR, b"def");
         let (pieces, missing) = read_to_end(dir.path(), 0, 100);
         assert_eq!(missing, 1000);
         assert_eq!(pieces[1].offset, 1003);
@@ -337,15 +351,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits::default()).unwrap();
         let before = wall_ms();
-        log.output(kind::OUT, b"a");
+        log.record_output(kind::OUT, b"a");
         // Simulates a write sixty days later in the same segment, and one after the clock was set back by an hour.
-        for (origin_ms, text) in [(before - 60 * 24 * 3_600_000, b"b"), (before + 3_600_000, b"c")] {
-            log.origin_ms = origin_ms;
-            log.output(kind::OUT, text);
+        for (base_time_ms, text) in [(before - 60 * 24 * 3_600_000, b"b"), (before + 3_600_000, b"c")] {
+            log.base_time_ms = base_time_ms;
+            log.record_output(kind::OUT, text);
         }
         let after = wall_ms();
         let (pieces, _) = read_to_end(dir.path(), 0, 100);
-        assert_eq!(bytes(&pieces), b"abc");
+        assert_eq!(concat_data(&pieces), b"abc");
         assert!(pieces.iter().all(|piece| (before..=after).contains(&piece.wall_ms)), "{pieces:?}");
     }
 
@@ -354,27 +368,27 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let (before, after) = (temp.path().join("before"), temp.path().join("after"));
         let mut log = LogWriter::open(&before, Limits { segment_bytes: 1000, segments: 3 }).unwrap();
-        log.output(kind::OUT, b"start");
+        log.record_output(kind::OUT, b"start");
         fs::rename(&before, &after).unwrap();
         for chunk in numbered_lines(1000).chunks(100) {
-            log.output(kind::OUT, chunk);
+            log.record_output(kind::OUT, chunk);
         }
-        assert_eq!(segments(&after).unwrap().len(), 3);
+        assert_eq!(list_segment_offsets(&after).unwrap().len(), 3);
         let (pieces, missing) = read_to_end(&after, 0, 4096);
-        assert_eq!(missing + bytes(&pieces).len() as u64, log.end());
+        assert_eq!(missing + concat_data(&pieces).len() as u64, log.end_offset());
     }
 
     #[test]
-    fn a_log_whose_directory_is_gone_stays_within_its_bound() {
+    fn a_log_whose_directory_was_removed_stays_within_its_size_limit() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("log");
         let mut log = LogWriter::open(&dir, Limits { segment_bytes: 1000, segments: 3 }).unwrap();
         fs::remove_dir_all(&dir).unwrap();
         let text = numbered_lines(1000);
         for chunk in text.chunks(100) {
-            log.output(kind::OUT, chunk);
+            log.record_output(kind::OUT, chunk);
         }
-        assert_eq!(log.end(), text.len() as u64);
+        assert_eq!(log.end_offset(), text.len() as u64);
         assert!(log.file.metadata().unwrap().len() < 3200, "{}", log.file.metadata().unwrap().len());
     }
 
@@ -386,14 +400,14 @@ mod tests {
         let text = numbered_lines(200);
         let mut seen = Vec::new();
         for chunk in text.chunks(61) {
-            log.output(kind::OUT, chunk);
+            log.record_output(kind::OUT, chunk);
             while let Some(piece) = reader.read(1000).unwrap() {
                 seen.extend(piece.data);
             }
         }
-        log.end_of_output();
+        log.record_end();
         assert!(reader.read(10).unwrap().is_none());
-        assert!(reader.ended());
+        assert!(reader.has_ended());
         assert_eq!(seen, text);
     }
 }

@@ -1,5 +1,5 @@
-//! A fake gateway, the node that an agent is connected to. There is no cluster behind it: the test decides which runners the agent should
-//! run, and whether its lease renewals are answered with grants.
+//! A fake gateway, the node that an agent is connected to. There is no cluster behind it: the test decides which runners the
+//! agent should run, and whether its lease renewals are answered with grants.
 
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -185,10 +185,10 @@ impl Control {
         .await
     }
 
-    /// Answers `count` more renewals, and everything before them.
+    /// Serves the agent until `count` more renewals have been granted.
     pub(crate) async fn grant_renewals(&mut self, count: usize) {
         let enough = self.renewals.len() + count;
-        within("renewals come", async {
+        within("the renewals arrive", async {
             while self.renewals.len() < enough {
                 self.next_reports().await;
             }
@@ -210,10 +210,15 @@ impl Control {
         .await;
     }
 
-    /// Reads one frame and returns the runner reports in it, if any. It grants a renewal, and records load reports and certificate
-    /// requests.
+    /// Reads one frame and returns the runner reports in it, if any. It grants a renewal, and records load reports and
+    /// certificate requests.
     pub(crate) async fn next_reports(&mut self) -> Vec<v1::Observation> {
-        let message = self.reader.next::<v1::AgentMessage>().await.unwrap().expect("the agent is there");
+        let message = self
+            .reader
+            .next::<v1::AgentMessage>()
+            .await
+            .unwrap()
+            .expect("the agent keeps its control stream open");
         match message.message {
             Some(AgentMessageKind::Observed(observed)) => return observed.runners,
             Some(AgentMessageKind::Renewal(renewal)) => {

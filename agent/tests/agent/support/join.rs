@@ -77,7 +77,8 @@ pub(crate) struct JoinServer {
 }
 
 impl JoinServer {
-    /// Starts the service. It uses `answers` from last to first. `validity` overrides the validity period of the host's certificate.
+    /// Starts the service. It uses `answers` from last to first. `validity` overrides the validity period of the host's
+    /// certificate.
     pub(crate) async fn start(
         authority: &Authority,
         host_id: &str,

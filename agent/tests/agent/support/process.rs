@@ -42,7 +42,7 @@ impl Agent {
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id().expect("it runs")
+        self.child.id().expect("the agent is running")
     }
 
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
@@ -56,7 +56,7 @@ impl Agent {
     }
 
     pub(crate) async fn ended(&mut self) -> ExitStatus {
-        within("the agent ends", self.child.wait()).await.unwrap()
+        within("the agent exits", self.child.wait()).await.unwrap()
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
@@ -80,11 +80,11 @@ pub(crate) fn program(arguments: &[&str]) -> Command {
 }
 
 /// Runs `join` with the token on stdin.
-pub(crate) async fn join(data_dir: &Path, server: &str, token: &str, more: &[&str]) -> Output {
+pub(crate) async fn join(data_dir: &Path, server: &str, token: &str, extra_args: &[&str]) -> Output {
     let mut child = Command::new(PROGRAM)
         .args(["join", "--server", server, "--token-file", "-", "--data-dir"])
         .arg(data_dir)
-        .args(more)
+        .args(extra_args)
         .env_remove("STRATAVORE_TOKEN")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -94,12 +94,12 @@ pub(crate) async fn join(data_dir: &Path, server: &str, token: &str, more: &[&st
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(token.as_bytes()).await.unwrap();
     drop(stdin);
-    within("join answers", child.wait_with_output()).await.unwrap()
+    within("`join` exits", child.wait_with_output()).await.unwrap()
 }
 
-pub(crate) async fn stop(data_dir: &Path, more: &[&str]) -> Output {
-    let output = Command::new(PROGRAM).args(["stop", "--data-dir"]).arg(data_dir).args(more).output();
-    within("stop ends", output).await.unwrap()
+pub(crate) async fn stop(data_dir: &Path, extra_args: &[&str]) -> Output {
+    let output = Command::new(PROGRAM).args(["stop", "--data-dir"]).arg(data_dir).args(extra_args).output();
+    within("`stop` exits", output).await.unwrap()
 }
 
 /// Test cleanup: removes every runner, and its entries under the socket directory.

@@ -71,17 +71,17 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
         time: seconds.map_or(Duration::MAX, Duration::from_secs),
         seed: arguments.seed,
     };
-    let mut held = true;
+    let mut passed = true;
     for target in targets {
-        held &= report(target, effort)?;
+        passed &= report(target, effort)?;
     }
-    Ok(held)
+    Ok(passed)
 }
 
 fn replay(target: &Target, path: &PathBuf) -> anyhow::Result<bool> {
     let bytes = std::fs::read(path).with_context(|| format!("{} cannot be read", path.display()))?;
     println!("{}: {} bytes", target.name, bytes.len());
-    // A panic ends the program here, with its place and, if asked for, its backtrace.
+    // A panic is not caught here, so it prints its location and, if enabled, a backtrace.
     (target.run)(&bytes);
     println!("everything held");
     Ok(true)

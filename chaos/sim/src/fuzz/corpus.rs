@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use super::{Target, hash};
 
-/// An input's name starts with its origin.
+/// File name prefixes that say where an input came from.
 const EXAMPLE: &str = "example";
 const FAILED: &str = "failed";
 
@@ -15,7 +15,7 @@ const FAILED: &str = "failed";
 #[derive(Debug, Clone)]
 pub struct Corpus(PathBuf);
 
-/// One kept input.
+/// One stored input.
 #[derive(Debug, Clone)]
 pub struct Input {
     pub path: PathBuf,
@@ -35,7 +35,7 @@ impl Corpus {
         Self(path.to_owned())
     }
 
-    /// Names of the directories in it.
+    /// The names of the targets that have a directory in this corpus.
     ///
     /// # Errors
     /// When it cannot be read.

@@ -25,12 +25,12 @@ pub struct Target {
     /// Panics when a property is violated. The return value identifies the kind of result: an input with a new kind is worth mutating
     /// further.
     pub run: fn(&[u8]) -> u64,
-    /// Inputs as the product's own encoders make them.
+    /// Valid inputs, produced by the product's own encoders.
     pub examples: fn() -> Vec<Vec<u8>>,
 }
 
 impl Target {
-    /// The target of this name.
+    /// Looks up a target by its name.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         ALL.iter().find(|target| target.name == name)

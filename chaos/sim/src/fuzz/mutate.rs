@@ -3,13 +3,13 @@
 use super::protobuf;
 use crate::random::Random;
 
-/// Longest input that is made.
+/// The maximum length of a generated input.
 const BYTES_MAX: usize = 32 * 1024;
 
 /// This many inputs per thousand are repeated until they are long, to expose parsers that take too long per byte.
 const LONG_PER_MILLE: u64 = 2;
 
-/// Changes made to one input before it is tried.
+/// The maximum number of mutations applied to one input before it is tried.
 const CHANGES_MAX: u64 = 4;
 
 /// Longest piece that is removed, repeated or taken from another input.
@@ -25,7 +25,7 @@ pub enum Form {
     Protobuf,
 }
 
-/// A source of changed inputs.
+/// Generates mutated inputs.
 #[derive(Debug)]
 pub(super) struct Mutator {
     pub(super) random: Random,
@@ -37,7 +37,7 @@ impl Mutator {
         Self { random: Random::new(seed, name), form }
     }
 
-    /// A changed `input`, which may get parts of `other`.
+    /// Returns a mutated copy of `input`, which may include parts of `other`.
     pub(super) fn change(&mut self, input: &[u8], other: &[u8]) -> Vec<u8> {
         let mut bytes = input.to_vec();
         for _ in 0..=self.random.below(CHANGES_MAX) {

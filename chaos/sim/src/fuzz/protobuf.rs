@@ -25,7 +25,7 @@ struct Field {
 #[derive(Debug, Clone)]
 enum Value {
     Number(u64),
-    /// Of four or eight bytes.
+    /// A fixed-width value of four or eight bytes.
     Fixed(Vec<u8>),
     Bytes(Vec<u8>),
 }
@@ -50,7 +50,7 @@ fn change_within(random: &mut Random, message: &[u8], other: &[u8], depth: usize
         3 => fields.extend(parse(other).and_then(|others| random.pick(&others).cloned())),
         4 => fields[at].number = 1 + random.below(40),
         5 => {
-            // Related ids appear in several places.
+            // Copy a value from elsewhere, since the same id often has to appear in several fields.
             let from = if random.chance(500) { message } else { other };
             if let Some(value) = leaf(random, from, 0) {
                 fields[at].value = value;
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(write(&parse(&sample()).unwrap()), sample());
     }
 
-    /// Only invalid UTF-8 and changed field types are refused; most messages are not.
+    /// Decoding fails only for invalid UTF-8 and changed field types.
     #[test]
     fn most_changed_messages_still_decode() {
         let mut random = Random::new(1, "test");

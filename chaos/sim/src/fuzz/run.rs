@@ -19,14 +19,14 @@ use super::{Corpus, Target};
 /// one.
 const POOL_MAX: usize = 4096;
 
-/// An input is mutated further up to this length, or up to twice the longest stored one: short inputs reach most results, and long ones
-/// cost a target most of its runs.
+/// An input joins the pool only if it is at most this long, or at most twice as long as the longest stored input. Short
+/// inputs reach most kinds of results, and long ones would slow the fuzzer down.
 const POOL_BYTES: usize = 1024;
 
 /// Attempts to make a failing input shorter.
 const SHORTER_TRIES: u32 = 20_000;
 
-/// An input that takes more processor time than this is one that an attacker would send repeatedly.
+/// An input that takes more processor time than this counts as a failure: an attacker could use it for denial of service.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of runs between two checks of the time limit.
@@ -55,7 +55,7 @@ pub struct Report {
     /// The number of inputs tried, including the stored ones.
     pub runs: u64,
     pub took: Duration,
-    /// Different kinds of results.
+    /// The number of distinct kinds of results.
     pub kinds: usize,
     pub failure: Option<Failure>,
 }
@@ -129,7 +129,7 @@ impl<'a> Fuzzing<'a> {
         self.mutator.change(&self.pool[at], &self.pool[other])
     }
 
-    /// Remembers an input with a result of a new kind.
+    /// Runs one input, and adds it to the pool if it gives a new kind of result.
     fn attempt(&mut self, input: &[u8]) -> Result<(), String> {
         self.runs += 1;
         self.current.note(input);
@@ -150,9 +150,9 @@ impl<'a> Fuzzing<'a> {
         for _ in 0..SHORTER_TRIES {
             let changed = self.mutator.change(&input, &[]);
             if changed.len() < input.len()
-                && let Err(now) = try_one(self.target, &changed)
+                && let Err(new_why) = try_one(self.target, &changed)
             {
-                (input, why) = (changed, now);
+                (input, why) = (changed, new_why);
             }
         }
         (input, why)
@@ -164,17 +164,17 @@ thread_local! {
     static PANIC_TEXT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// One input; the error is what the panic says.
+/// Runs one input. The error is the panic message, or says that the input took too long.
 fn try_one(target: &Target, input: &[u8]) -> Result<u64, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let before = take_hook();
+        let previous_hook = take_hook();
         set_hook(Box::new(move |panic| {
             let captured = PANIC_TEXT.with_borrow_mut(|text| {
                 text.as_mut().map(|text| text.push_str(&format!("{panic}\n"))).is_some()
             });
             if !captured {
-                before(panic);
+                previous_hook(panic);
             }
         }));
     });
@@ -191,7 +191,7 @@ fn run_timed(target: &Target, input: &[u8]) -> Result<u64, String> {
     if began.elapsed() < TIMEOUT {
         return Ok(kind);
     }
-    // Other programs may have had the processor: only what this thread uses of it counts.
+    // The machine may just be busy, so run the input again and measure only this thread's processor time.
     let before = thread_time();
     attempt()?;
     let used = thread_time().saturating_sub(before);

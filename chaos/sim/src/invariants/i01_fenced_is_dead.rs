@@ -14,8 +14,8 @@ use super::{Found, Pair};
 /// Whether an operator removed the runner's host without proof that the runner is dead. It may then still run
 /// until its agent learns of the removal (rule P18), so the check exempts it.
 pub(super) fn is_given_up(state: &State, before: Option<&RunnerRecord>, after: &RunnerRecord) -> bool {
-    let closed = before.filter(|before| !before.is_live() && !before.settled);
-    let host = closed.and_then(|before| state.host(before.host?));
+    let unsettled = before.filter(|before| !before.is_live() && !before.settled);
+    let host = unsettled.and_then(|before| state.host(before.host?));
     let last =
         after.earlier.last().filter(|last| before.is_some_and(|before| before.epoch == Some(last.epoch)));
     after.reason == "lost_with_host"
@@ -30,9 +30,10 @@ pub(super) fn is_start_given_up(start: &LastStart) -> bool {
 
 /// Returns the runner's previous record if this step frees the slot that its epoch occupied.
 fn left_behind<'a>(pair: &Pair<'a>) -> Option<&'a RunnerRecord> {
-    let before = pair.before.filter(|before| before.occupies().is_some())?;
-    let over = |after: &&RunnerRecord| after.epoch == before.epoch && after.occupies().is_some();
-    if pair.after.filter(over).is_some() { None } else { Some(before) }
+    let before = pair.before.filter(|before| before.occupied_host().is_some())?;
+    let still_occupies =
+        |after: &&RunnerRecord| after.epoch == before.epoch && after.occupied_host().is_some();
+    if pair.after.filter(still_occupies).is_some() { None } else { Some(before) }
 }
 
 pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
@@ -42,15 +43,15 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     for (machine, key) in world.running_epochs(pair.id) {
         let same = key.epoch().incarnation == epoch.incarnation && key.epoch().index == epoch.index;
         let subject = &world.machines[machine];
-        // Proof of death relies on deadlines: on a cloned machine that is out of contact, runners without one (`keep`, and everything on the only
-        // host) are not known to be running.
-        let endless = subject.shims.get(&key).is_some_and(|shim| shim.timer_ns().is_none());
-        let copied = subject.cloned
-            && (endless || before.on_disconnect == OnDisconnect::Keep || is_brief(world, machine, &key));
-        // A process that ignores SIGKILL is exempt: only the resource that it uses can lock it out (rule
-        // P12).
+        // Only a deadline proves that a runner is dead. On a cloned machine that is out of contact, a runner without
+        // one (a `keep` runner, or any runner on a cluster's only host) can keep running unknown to the cluster.
+        let no_deadline = subject.shims.get(&key).is_some_and(|shim| shim.timer_ns().is_none());
+        let exempt_clone = subject.cloned
+            && (no_deadline || before.on_disconnect == OnDisconnect::Keep || is_brief(world, machine, &key));
+        // A process that ignores SIGKILL is exempt: only the external resource that it uses can reject it
+        // (rule P12).
         let stuck = subject.shims.get(&key).is_some_and(|shim| shim.is_stuck());
-        if same && !copied && !stuck && !subject.plan.weak {
+        if same && !exempt_clone && !stuck && !subject.plan.weak {
             let why = pair.after.map(|after| after.reason.clone()).unwrap_or_default();
             let what =
                 format!("{key} is settled ({why}) in the state, and its processes run on {}", subject.name);
@@ -71,7 +72,7 @@ fn is_brief(world: &World, machine: usize, key: &RunnerKey) -> bool {
 /// Checks, when a command is executed, that no other epoch of its runner is running and that this one is
 /// still current.
 pub(super) fn check_start(world: &World, machine: usize, key: &RunnerKey, found: &mut Found) {
-    let Ok(runner) = key.runner().parse() else { return };
+    let Ok(runner) = key.runner_id().parse() else { return };
     let record = world.log.mirror.runner(runner);
     for (there, other) in world.running_epochs(runner) {
         let epoch = Epoch { incarnation: other.epoch().incarnation, index: other.epoch().index };
@@ -84,16 +85,17 @@ pub(super) fn check_start(world: &World, machine: usize, key: &RunnerKey, found:
         }
     }
     let Some(record) = record else { return };
-    let present = record.epoch.is_some_and(|epoch| {
+    let is_current = record.epoch.is_some_and(|epoch| {
         epoch.incarnation == key.epoch().incarnation && epoch.index == key.epoch().index
     });
-    let newer = record
+    let superseded = record
         .epoch
         .is_some_and(|epoch| (epoch.incarnation, epoch.index) > (key.epoch().incarnation, key.epoch().index));
-    let of_now = key.epoch().incarnation == world.log.mirror.incarnation();
-    let over = (present && record.occupies().is_none()) || (!present && (newer || of_now));
+    let same_incarnation = key.epoch().incarnation == world.log.mirror.incarnation();
+    let ended =
+        (is_current && record.occupied_host().is_none()) || (!is_current && (superseded || same_incarnation));
     let epoch = Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
-    if of_now && over && !world.checks.given_up.contains(&(runner, epoch)) {
+    if same_incarnation && ended && !world.checks.given_up.contains(&(runner, epoch)) {
         let what =
             format!("{key} starts on {} although it is over in the state", world.machines[machine].name);
         found.push(("P10", what));

@@ -5,7 +5,7 @@ use stratavore_model::{Command, DAY_MS, RunnerRecord, State};
 use super::super::world::World;
 use super::{Found, Pair, Step};
 
-/// How long an ended runner stays in the state, measured so that no wrong clock can shorten it.
+/// How long an ended runner stays in the state, measured on the `age` clock, which limits the effect of a wrong system clock.
 const LISTED_MS: u64 = 7 * DAY_MS;
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {

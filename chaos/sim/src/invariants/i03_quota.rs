@@ -9,31 +9,36 @@ use stratavore_model::{Command, ProjectName, RunnerRecord, State, VERSION_6};
 use super::super::world::World;
 use super::{Found, Step};
 
-/// Runners of a project that are on hosts.
+/// The number of the project's runners that are placed on hosts.
 fn placed(state: &State, project: &ProjectName) -> u32 {
     let placed = |runner: &&RunnerRecord| runner.state.is_placed();
-    u32::try_from(state.runners_of(project).filter(placed).count()).unwrap_or(u32::MAX)
+    u32::try_from(state.live_runners_of(project).filter(placed).count()).unwrap_or(u32::MAX)
 }
 
 pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
-    // Runners that a host lists after a recovery already exist (rule P30).
+    // Runners that a host reports after a recovery are already running, so they may exceed the quota (rule P30).
     if matches!(step.entry.command, Command::HostConnect(_)) {
         return;
     }
     let after = &world.log.mirror;
-    let places = matches!(step.entry.command, Command::Assign(_)) && after.is_at(VERSION_6);
+    let is_placement =
+        matches!(step.entry.command, Command::Assign(_)) && after.is_version_at_least(VERSION_6);
     for project in after.projects() {
         let (name, max) = (&project.name, project.max_runners);
-        let (was, is) = (step.before.admitted(name), after.admitted(name));
-        if is > max && is > was {
-            found.push(("I3", format!("project {name} has {is} of {max} runners at index {}", step.index)));
+        let (admitted_before, admitted) =
+            (step.before.admitted_runner_count(name), after.admitted_runner_count(name));
+        if admitted > max && admitted > admitted_before {
+            found.push((
+                "I3",
+                format!("project {name} has {admitted} of {max} runners at index {}", step.index),
+            ));
         }
-        if !places || world.checks.overfull.contains(name) {
+        if !is_placement || world.checks.overfull.contains(name) {
             continue;
         }
-        let (ran, run) = (placed(step.before, name), placed(after, name));
-        if run > max && run > ran {
-            found.push(("I3", format!("a runner of {name} starts as the {run}. of {max}")));
+        let (placed_before, placed_now) = (placed(step.before, name), placed(after, name));
+        if placed_now > max && placed_now > placed_before {
+            found.push(("I3", format!("a runner of {name} starts as the {placed_now}. of {max}")));
         }
     }
 }
@@ -46,7 +51,9 @@ pub(super) fn note_listed(after: &State, step: &Step<'_>, overfull: &mut BTreeSe
         }
         // Before cluster version 6, lowering a quota did not revoke the admission of waiting runners.
         Command::HostConnect(_) | Command::RaiseIncarnation(_) | Command::Finalize(_) => {
-            let over = after.projects().filter(|project| after.admitted(&project.name) > project.max_runners);
+            let over = after
+                .projects()
+                .filter(|project| after.admitted_runner_count(&project.name) > project.max_runners);
             overfull.extend(over.map(|project| project.name.clone()));
         }
         _ => {}

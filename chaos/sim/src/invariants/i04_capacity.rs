@@ -15,7 +15,7 @@ pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut
     if refuses {
         found.push(("I4", format!("{} was placed on a host that takes nothing", pair.id)));
     }
-    for violation in invariant::check_placed(&world.log.mirror, host) {
+    for violation in invariant::check_host_capacity(&world.log.mirror, host) {
         found.push(("I4", violation.0));
     }
 }

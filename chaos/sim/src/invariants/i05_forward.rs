@@ -10,9 +10,9 @@ pub(super) fn check(checks: &CheckState, pair: &Pair<'_>, found: &mut Found) {
         && before.epoch == after.epoch
         && before.epoch.is_some()
     {
-        let back = after.state.rank() < before.state.rank() || after.rev < before.rev;
-        let illegal = before.state != after.state && !before.state.may_become(after.state);
-        if back || illegal {
+        let regressed = after.state.rank() < before.state.rank() || after.rev < before.rev;
+        let illegal = before.state != after.state && !before.state.can_become(after.state);
+        if regressed || illegal {
             let what = format!(
                 "{} went from {:?} rev {} to {:?} rev {} within its epoch",
                 pair.id, before.state, before.rev, after.state, after.rev

@@ -1,4 +1,4 @@
-//! Checks that a join token admits one key, also judging by the answers to the machines that presented it
+//! Checks that a join token admits only one key, based on the replies to the machines that presented it
 //! (rule I9 in docs/protocol.md).
 
 use std::collections::BTreeMap;

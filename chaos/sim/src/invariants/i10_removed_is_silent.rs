@@ -25,7 +25,7 @@ fn one(before: &State, entry: &Entry, reply: &Reply, found: &mut Found) {
     }
 }
 
-/// No node keeps serving a host that it knows was removed.
+/// Checks that the node does not keep serving a host that it knows was removed.
 pub(super) fn check_served(world: &World, node: usize, found: &mut Found) {
     let subject = &world.nodes[node];
     let removed = |host: &HostId| subject.state.host(*host).is_some_and(|h| h.state == HostState::Removed);

@@ -6,7 +6,7 @@ use stratavore_model::State;
 /// differing.
 const DIGEST_EVERY: u64 = 8;
 
-/// The digest that every node must have at this index; none where no node is checked.
+/// The digest that every node must have at this index; `None` if this index is not checked.
 pub(crate) fn expected(index: u64, mirror: &mut State) -> Option<[u8; 32]> {
     index.is_multiple_of(DIGEST_EVERY).then(|| digest(mirror))
 }

@@ -20,7 +20,7 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     let Some(code) = code else { return };
     for machine in &world.machines {
         for (key, dir) in &machine.disk.dirs {
-            let same = key.runner() == pair.id.as_str()
+            let same = key.runner_id() == pair.id.as_str()
                 && (key.epoch().incarnation, key.epoch().index) == (epoch.incarnation, epoch.index);
             let recorded = dir.record.as_ref().and_then(|record| record.exit.as_ref()).and_then(|e| e.code);
             if same && recorded.is_some_and(|recorded| recorded != code) {

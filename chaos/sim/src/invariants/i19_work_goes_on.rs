@@ -9,7 +9,7 @@ use stratavore_model::{
 use super::super::world::World;
 use super::{Found, Pair, Step};
 
-/// End reasons that only machines and the cluster give.
+/// End reasons that mean a machine or the cluster ended the runner, not its own command.
 const NOT_ITS_OWN: [&str; 13] = [
     "lease_expired",
     "shim_lost",
@@ -28,7 +28,7 @@ const NOT_ITS_OWN: [&str; 13] = [
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {
     let (Some(before), Some(after)) = (pair.before, pair.after) else { return };
-    if !step.before.is_at(VERSION_6) {
+    if !step.before.is_version_at_least(VERSION_6) {
         return;
     }
     if let Some(why) = wrongly_ended(world, before, after) {
@@ -42,18 +42,18 @@ pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut
 /// Returns the end reason if this step leaves a restartable runner ended although its machine or the cluster
 /// ended it.
 fn wrongly_ended(world: &World, before: &RunnerRecord, after: &RunnerRecord) -> Option<String> {
-    // A runner that its host cannot kill without contact is never restarted automatically (rule P11).
+    // Only `stop` runners restart automatically. A host that cannot reliably kill runners makes them `keep` (rule P11).
     let restartable = before.on_disconnect == OnDisconnect::Stop && after.want == Want::Run;
     // A runner that waits for its leftover processes continues once they have ended.
-    let over = before.is_live() && after.state.is_ended() && !after.restart_wanted;
+    let stays_ended = before.is_live() && after.state.is_ended() && !after.restart_wanted;
     let reason = after.exit.as_deref().map_or(after.reason.as_str(), |exit| exit.reason.as_str());
-    let taken = world.taken.since(before.id, before.epoch).is_some();
+    let lost_with_machine = world.taken.since(before.id, before.epoch).is_some();
     // A stop order that a restore has lost may have come from a person; see the known limits in FINDINGS.md.
-    let earlier = after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
-    let ordered = earlier && reason == "not_wanted";
-    let not_its_own =
-        (taken && !ordered) || NOT_ITS_OWN.contains(&reason.split(':').next().unwrap_or_default());
-    (restartable && over && not_its_own).then(|| reason.to_owned())
+    let before_restore = after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
+    let maybe_user_stop = before_restore && reason == "not_wanted";
+    let involuntary = (lost_with_machine && !maybe_user_stop)
+        || NOT_ITS_OWN.contains(&reason.split(':').next().unwrap_or_default());
+    (restartable && stays_ended && involuntary).then(|| reason.to_owned())
 }
 
 /// Returns an explanation if this step restarts a runner that a person or its own command ended.
@@ -71,15 +71,15 @@ fn wrongly_restarted(
     if world.checks.killed.contains(&after.id) {
         return Some("somebody killed it");
     }
-    let begins = before.state != RunnerState::Pending && after.state == RunnerState::Pending;
-    let by_hand = before.restart_wanted && !before.marks.moves;
-    let code = own_end(&step.entry.command, before).filter(|_| begins && !by_hand)?;
-    let stays = match before.spec.restart {
+    let requeued = before.state != RunnerState::Pending && after.state == RunnerState::Pending;
+    let manual = before.restart_wanted && !before.marks.moves;
+    let code = own_end(&step.entry.command, before).filter(|_| requeued && !manual)?;
+    let must_stay_ended = match before.spec.restart {
         RestartPolicy::Never => true,
         RestartPolicy::OnFailure => code == 0,
         RestartPolicy::Always => false,
     };
-    stays.then_some("its command has ended by itself")
+    must_stay_ended.then_some("its command has ended by itself")
 }
 
 /// The exit code that this command reports for the runner, if the runner exited by itself.
@@ -104,7 +104,7 @@ pub(super) enum UserRequest {
     Start,
 }
 
-/// The request that this step carries out.
+/// The kill or restart request for `runner` that this step carries out, if any.
 pub(super) fn user_request(step: &Step<'_>, runner: RunnerId) -> Option<UserRequest> {
     match (&step.entry.command, &step.outcome.reply) {
         (Command::Kill(_), Reply::Stopping { runners }) if runners.contains(&runner) => {

@@ -37,7 +37,7 @@ pub(crate) struct Refusal<'a> {
     pub(crate) asked_at: Ns,
     /// Whether the clock that made the request id was right.
     pub(crate) clock_is_right: bool,
-    /// The client retries, or does not know whether an earlier attempt succeeded.
+    /// Whether the client retries, or does not know whether an earlier attempt succeeded.
     pub(crate) continues: bool,
 }
 
@@ -54,8 +54,8 @@ pub(super) fn check(world: &World, refusal: &Refusal<'_>, found: &mut Found) {
         return violation("for its time, which it is the cure of");
     }
     let jumped = world.checks.jumped_at.is_some_and(|at| at + SETTLES >= *asked_at);
-    let right = refusal.clock_is_right && cluster_time.0.abs_diff(world.wall(0)) <= STAMP_AHEAD_MS;
-    if right && !jumped {
+    let clocks_right = refusal.clock_is_right && cluster_time.0.abs_diff(world.wall(0)) <= STAMP_AHEAD_MS;
+    if clocks_right && !jumped {
         violation("for its time, and all clocks are right");
     } else if !refusal.continues && !jumped {
         violation("for its time, for good");

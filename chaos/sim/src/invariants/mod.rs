@@ -106,11 +106,11 @@ pub(super) struct CheckState {
     pub(super) given_up: BTreeSet<(RunnerId, Epoch)>,
     /// Runners that a person has killed and that have not been restarted since (rule I19).
     killed: BTreeSet<RunnerId>,
-    /// At which index each request launched (rule P25).
+    /// The log index at which each request launched its runners (rule P25).
     launched: BTreeMap<Uuid, u64>,
     /// When the cluster's time last jumped.
     pub(super) jumped_at: Option<Ns>,
-    /// Projects in which hosts have shown more than their quota since it was set (rule I3).
+    /// Projects for which hosts have reported more runners than the quota since it was last set (rule I3).
     overfull: BTreeSet<ProjectName>,
     /// The start of the current time window, and the number of entries committed in it.
     pub(super) span: (Ns, u32),
@@ -122,7 +122,7 @@ pub(super) struct CheckState {
 }
 
 impl CheckState {
-    /// Commands executed.
+    /// How many times a runner's command was executed, in total.
     pub(super) fn starts(&self) -> u64 {
         self.executed.values().map(|times| u64::from(*times)).sum()
     }
@@ -153,7 +153,7 @@ impl World {
         self.checks.broken.get_or_insert(Broken { rule, what, at });
     }
 
-    /// Ends the world with the first violation found.
+    /// Stops the simulation with the first violation found, if any.
     fn report_first(&mut self, found: Found) {
         if let Some((rule, what)) = found.into_iter().next() {
             self.broken(rule, what);
@@ -177,8 +177,8 @@ impl World {
         for (key, _) in step.changes.row_refs() {
             let RowKey::Runner(id) = key else { continue };
             let pair = Pair { id: *id, before: step.before.runner(*id), after: self.log.mirror.runner(*id) };
-            // A recovery puts runners back in doubt without declaring them dead: their hosts may still report
-            // them.
+            // After a recovery the state of runners is unknown, but they are not declared dead: their hosts may
+            // still report them.
             if !matches!(step.entry.command, Command::RaiseIncarnation(_)) {
                 i01_fenced_is_dead::check(self, &pair, &mut found);
             }
@@ -196,9 +196,9 @@ impl World {
         i15_audit_chain::check(step, &self.log.mirror, &mut found);
         self.remember(step);
         self.check_removed_hosts(step);
-        let whole = self.checks.since_full_check == 0;
+        let full_check = self.checks.since_full_check == 0;
         self.checks.since_full_check = (self.checks.since_full_check + 1) % 32;
-        model_rules::check(self, step, whole, &mut found);
+        model_rules::check(self, step, full_check, &mut found);
         self.report_first(found);
     }
 

@@ -6,13 +6,13 @@ use stratavore_model::{Command, invariant};
 use super::super::world::World;
 use super::{Found, Step};
 
-pub(super) fn check(world: &World, step: &Step<'_>, whole: bool, found: &mut Found) {
+pub(super) fn check(world: &World, step: &Step<'_>, full_check: bool, found: &mut Found) {
     if !matches!(step.entry.command, Command::InitCluster(_)) {
         for violation in invariant::check_step(step.before, &world.log.mirror, &step.outcome.events) {
             found.push(("step", violation.0));
         }
     }
-    if whole {
+    if full_check {
         check_whole(world, found);
     }
 }

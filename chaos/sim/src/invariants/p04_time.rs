@@ -34,8 +34,8 @@ pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
 pub(super) fn check_written(world: &World, leader: usize, entry: &Entry, found: &mut Found) {
     let ahead = entry.at.0.saturating_sub(world.wall(0));
     // The leader can detect a wrong clock only if it knows enough clocks and at most one of them is wrong.
-    let doubtful = world.voters().filter(|voter| world.has_suspect_clock(*voter)).count();
-    if entry.term.is_none() && ahead > STAMP_AHEAD_MS && doubtful <= 1 && world.knows_clocks(leader) {
+    let suspect_clocks = world.voters().filter(|voter| world.has_suspect_clock(*voter)).count();
+    if entry.term.is_none() && ahead > STAMP_AHEAD_MS && suspect_clocks <= 1 && world.knows_clocks(leader) {
         let name = entry.command.name();
         let what = format!("node {} stamps {name} {ahead} ms ahead, and knows better", leader + 1);
         found.push(("P4", what));

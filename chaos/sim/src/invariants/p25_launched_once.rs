@@ -1,5 +1,5 @@
-//! Checks that one request launches once, however often and wherever it is asked again, and is always
-//! answered the same (rule P25 in docs/protocol.md).
+//! Checks that one request launches once, however often and on whichever node it is retried, and always
+//! gets the same answer (rule P25 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 

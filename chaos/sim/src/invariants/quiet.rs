@@ -1,5 +1,5 @@
-//! Checks that nothing periodic enters the log and no loop reacts to its own entries: people and machines here cause at most about ten
-//! entries a second, so many more indicate a feedback loop.
+//! Checks that nothing periodic enters the log and no loop reacts to its own entries: simulated people and
+//! machines cause at most about ten entries a second, so many more indicate a feedback loop.
 
 use super::super::clock::{Ns, SECOND};
 use super::Step;
@@ -14,6 +14,6 @@ pub(super) fn check(span: &mut (Ns, u32), now: Ns, step: &Step<'_>) -> Option<St
     span.1 += 1;
     let name = step.entry.command.name();
     // Thousands of runners that start or end at once are reported in a few entries each.
-    let most = ENTRIES_MAX.max(u32::try_from(2 * step.before.live_runners()).unwrap_or(u32::MAX));
-    (span.1 > most).then(|| format!("{most} entries within 10 s, the last one {name}"))
+    let limit = ENTRIES_MAX.max(u32::try_from(2 * step.before.live_runner_count()).unwrap_or(u32::MAX));
+    (span.1 > limit).then(|| format!("{limit} entries within 10 s, the last one {name}"))
 }

@@ -5,8 +5,8 @@ use stratavore_model::command::{
     CreateToken, FenceHost, HostConnect, Launch, Observation, RedeemToken, SetQuota,
 };
 use stratavore_model::{
-    Changes, Command, Entry, Exit, Fence, HostState, LogPosition, Millis, Outcome, Reply, Row, RunnerState,
-    State, TokenId, TokenState,
+    Changes, Command, Entry, Exit, HostState, KillMechanism, LogPosition, Millis, Outcome, Reply, Row,
+    RunnerState, State, TokenId, TokenState,
 };
 use uuid::Uuid;
 
@@ -49,16 +49,16 @@ pub(crate) fn apply(
         }
         _ => {}
     }
-    if let Some(besides) = hosts::alter(mutant, state, &mut entry) {
-        return apply_nth(state, changes, at, &entry, vec![entry.clone(), besides], 0);
+    if let Some(extra) = hosts::alter(mutant, state, &mut entry) {
+        return apply_nth(state, changes, at, &entry, vec![entry.clone(), extra], 0);
     }
     if let Some(outcome) = super::tables::apply(mutant, state, changes, at, &entry) {
         return outcome;
     }
     match (mutant, &mut entry.command) {
         (Mutant::HashOrder, Command::Launch(launch)) => {
-            let places = launch.ids.len();
-            launch.ids.rotate_left(replica.number % places.max(1));
+            let count = launch.ids.len();
+            launch.ids.rotate_left(replica.number % count.max(1));
         }
         (Mutant::AbsenceIsDeath, Command::HostConnect(hello)) => report_absent_as_dead(state, hello),
         (Mutant::OldGeneration, Command::HostConnect(hello)) => {
@@ -68,8 +68,8 @@ pub(crate) fn apply(
         (Mutant::FenceWithoutEpoch, Command::FenceHost(fence)) => name_present(state, fence),
         (Mutant::QuotaAtProposal, Command::Launch(launch)) if launch.no_queue => {
             launch.no_queue = false;
-            let room = quotas_for(state, launch);
-            return apply_nth(state, changes, at, &entry, with_raised_quota(room, &entry), 1);
+            let quotas = quotas_for(state, launch);
+            return apply_nth(state, changes, at, &entry, with_raised_quota(quotas, &entry), 1);
         }
         (Mutant::TokenUsedLate, Command::RedeemToken(redeem)) => {
             if let Some(fresh) = unused_again(state, redeem) {
@@ -88,12 +88,12 @@ fn apply_nth(
     state: &mut State,
     changes: &mut Changes,
     at: LogPosition,
-    one: &Entry,
-    several: Vec<Entry>,
+    original: &Entry,
+    replacements: Vec<Entry>,
     nth: usize,
 ) -> Outcome {
-    let whole = Entry { request_id: None, command: Command::Batch(several), ..one.clone() };
-    let Outcome { reply, events } = stratavore_model::apply(state, changes, at, &whole);
+    let batch = Entry { request_id: None, command: Command::Batch(replacements), ..original.clone() };
+    let Outcome { reply, events } = stratavore_model::apply(state, changes, at, &batch);
     let reply = match reply {
         Reply::Batch(replies) => replies.into_iter().nth(nth).unwrap_or(Reply::Done),
         other => other,
@@ -116,14 +116,14 @@ fn report_absent_as_dead(state: &State, hello: &mut HostConnect) {
                 exit: Some(Exit { reason: "absent".into(), ..Exit::default() }),
                 reason: "absent".into(),
                 started_at: None,
-                fence: Fence::Unknown,
+                fence: KillMechanism::Unknown,
             });
         }
     }
 }
 
-/// Makes a fence (the entry that declares a silent host's runners dead) name their current starts instead of
-/// those that went silent.
+/// Makes a fence (the entry that declares a silent host's runners dead) name the current epochs instead of
+/// the epochs from when the host went silent.
 fn name_present(state: &State, fence: &mut FenceHost) {
     let Some(host) = state.host(fence.host).filter(|host| host.state != HostState::Removed) else { return };
     fence.host_epoch = host.host_epoch.or(host.fenced).unwrap_or(fence.host_epoch);
@@ -139,29 +139,30 @@ fn newest(entry: &Entry) -> Millis {
     parts.iter().map(|part| part.at).fold(entry.at, Millis::max)
 }
 
-/// Gives the request another id, so that it is not recognised; its time stays.
+/// Gives the request another id, so that it is not recognised; the timestamp in the id is kept.
 fn forget_request(entry: &mut Entry, at: LogPosition) {
     let other = |id: Uuid| Uuid::from_u128(id.as_u128() ^ u128::from(at.index));
     entry.request_id = entry.request_id.map(other);
 }
 
 fn is_forgotten(state: &State, entry: &Entry) -> bool {
-    let Some(known) = entry.request_id.and_then(|id| state.dedup(&entry.actor, id)) else { return false };
-    let newer = |row: &Row| matches!(row, Row::Dedup(other) if other.sort_time() > known.sort_time());
+    let Some(known) = entry.request_id.and_then(|id| state.dedup_row(&entry.actor, id)) else { return false };
+    let newer =
+        |row: &Row| matches!(row, Row::Dedup(other) if other.time_for_trimming() > known.time_for_trimming());
     state.rows().filter(newer).count() >= REMEMBERED
 }
 
 /// The quota that admits the whole launch, and the current quota.
 fn quotas_for(state: &State, launch: &Launch) -> (SetQuota, SetQuota) {
     let quota = |max_runners| SetQuota { project: launch.project.clone(), max_runners };
-    let stands = state.project(&launch.project).map_or(0, |project| project.max_runners);
-    let wanted = state.admitted(&launch.project) + u32::try_from(launch.ids.len()).unwrap_or(1);
-    (quota(wanted.max(stands)), quota(stands))
+    let current = state.project(&launch.project).map_or(0, |project| project.max_runners);
+    let wanted = state.admitted_runner_count(&launch.project) + u32::try_from(launch.ids.len()).unwrap_or(1);
+    (quota(wanted.max(current)), quota(current))
 }
 
-fn with_raised_quota((wide, stands): (SetQuota, SetQuota), launch: &Entry) -> Vec<Entry> {
+fn with_raised_quota((raised, current): (SetQuota, SetQuota), launch: &Entry) -> Vec<Entry> {
     let set = |quota| Entry { request_id: None, command: Command::SetQuota(quota), ..launch.clone() };
-    vec![set(wide), launch.clone(), set(stands)]
+    vec![set(raised), launch.clone(), set(current)]
 }
 
 /// If another key has just used the token, returns the command that creates an unused copy of it.

@@ -9,7 +9,7 @@ use super::Mutant;
 
 /// Alters the part of the entry that the mutant concerns. Returns an extra entry to apply if the mutant does more than was requested.
 pub(super) fn alter(mutant: Mutant, state: &State, entry: &mut Entry) -> Option<Entry> {
-    let named = |id| state.runner(id).filter(|runner: &&RunnerRecord| runner.occupies().is_some());
+    let placed = |id| state.runner(id).filter(|runner: &&RunnerRecord| runner.occupied_host().is_some());
     match (mutant, &mut entry.command) {
         (Mutant::BootsStartTheWaitAnew, Command::ConfirmReboot(confirm)) => {
             let newest = state.host(confirm.host).and_then(|host| host.rebooted).map(|reboot| reboot.old);
@@ -20,10 +20,10 @@ pub(super) fn alter(mutant: Mutant, state: &State, entry: &mut Entry) -> Option<
         (Mutant::LeftoversForEver, Command::ConfirmReboot(confirm)) => {
             let clean =
                 |runner: &RunnerRecord| runner.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
-            confirm.runners.retain(|covered| named(covered.runner).is_some_and(clean));
+            confirm.runners.retain(|covered| placed(covered.runner).is_some_and(clean));
         }
         (Mutant::DrainMovesTheFinished, command) => each_observation(command, &mut |observation| {
-            let moves = named(observation.runner).is_some_and(|runner| runner.marks.moves);
+            let moves = placed(observation.runner).is_some_and(|runner| runner.marks.moves);
             if let Some(exit) = observation.exit.as_mut().filter(|exit| moves && exit.reason == "exited") {
                 exit.reason = "restarted".into();
             }
@@ -31,7 +31,7 @@ pub(super) fn alter(mutant: Mutant, state: &State, entry: &mut Entry) -> Option<
         (Mutant::ListUndoesKill, Command::HostConnect(hello)) => {
             let killed = |runner: &&RunnerRecord| runner.want != Want::Run && !runner.restart_wanted;
             let mut listed = hello.observations.iter().filter(|observation| !observation.state.is_ended());
-            let runner = listed.find_map(|observation| named(observation.runner).filter(killed))?.id;
+            let runner = listed.find_map(|observation| placed(observation.runner).filter(killed))?.id;
             let command = Command::Restart(Restart { runner: runner.to_string() });
             return Some(Entry { actor: admin(), command, ..entry.clone() });
         }

@@ -10,11 +10,12 @@ use super::super::leader::Lead;
 use super::super::world::World;
 use super::Mutant;
 
-/// How often the timers are checked during a made-up silence, in ms: below every minimum gap after which they would restart.
+/// How often the timers are checked during a made-up silence, in ms. A long gap between checks would restart them.
 const TICK_MS: u64 = 500;
 
 impl World {
-    /// Timers of a term that began at `began`; with a mutant, timers that have received nothing since their time zero.
+    /// Creates the lease timers for a term that began at `began`. With the `NoWaitAfterElection` mutant, they act as if every
+    /// host had been silent since time zero.
     pub(crate) fn lease_clocks(&self, node: usize, began: Moment) -> Leases {
         if !self.is(Mutant::NoWaitAfterElection) {
             return Leases::new(began);

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_names_every_mutant_and_no_other() {
+    fn mutants_md_lists_exactly_the_defined_mutants() {
         let page = include_str!("../../MUTANTS.md");
         let ids = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
         let known: Vec<&str> = Mutant::ALL.iter().map(|mutant| mutant.id()).collect();

@@ -26,7 +26,7 @@ pub(super) fn apply(
         (Mutant::QuotaForNewcomers, Command::SetQuota(set)) => {
             let unused = |r: &&RunnerRecord| r.admitted && r.state == RunnerState::Pending;
             let unused: BTreeSet<RunnerId> =
-                state.runners_of(&set.project).filter(unused).map(|runner| runner.id).collect();
+                state.live_runners_of(&set.project).filter(unused).map(|runner| runner.id).collect();
             let outcome = stratavore_model::apply(state, changes, at, entry);
             rewrite(state, |runner| {
                 let admitted = runner.admitted || unused.contains(&runner.id);
@@ -47,8 +47,8 @@ pub(super) fn apply(
             let silent: BTreeSet<_> = state.hosts().filter(silent).map(|host| host.id).collect();
             if !silent.is_empty() {
                 rewrite(state, |runner| {
-                    let there = runner.occupies().is_some_and(|host| silent.contains(&host));
-                    (!there).then(|| runner.clone())
+                    let on_silent_host = runner.occupied_host().is_some_and(|host| silent.contains(&host));
+                    (!on_silent_host).then(|| runner.clone())
                 });
             }
             Some(outcome)
@@ -61,10 +61,10 @@ fn is_silent_since(host: &stratavore_model::HostRecord, old: Millis) -> bool {
     host.state == HostState::Unreachable && host.since < old
 }
 
-/// Replaces each runner's row with the result of `now`, or removes it.
-fn rewrite(state: &mut State, now: impl Fn(&RunnerRecord) -> Option<RunnerRecord>) {
+/// Replaces each runner's row with the result of `update`, or removes it if that is `None`.
+fn rewrite(state: &mut State, update: impl Fn(&RunnerRecord) -> Option<RunnerRecord>) {
     let rows = state.rows().filter_map(|row| match row {
-        Row::Runner(runner) => now(&runner).map(|runner| Row::Runner(Arc::new(runner))),
+        Row::Runner(runner) => update(&runner).map(|runner| Row::Runner(Arc::new(runner))),
         other => Some(other),
     });
     *state = State::from_rows(rows.collect::<Vec<_>>());

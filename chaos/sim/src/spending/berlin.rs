@@ -13,7 +13,7 @@ pub(super) const MONTHS: [u64; 12] = [31, 59, 90, 120, 151, 181, 212, 243, 273, 
 /// 28 March and 31 October.
 pub(super) const CHANGE_DAYS: [u64; 2] = [86, 303];
 
-/// The clocks change at 01:00 UTC.
+/// The time of the daylight saving change on `day`: 01:00 UTC.
 pub(super) const fn change(day: u64) -> u64 {
     (FIRST_DAY + day) * DAY_MS + HOUR
 }

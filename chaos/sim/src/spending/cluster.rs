@@ -4,9 +4,11 @@
 
 use stratavore_model::command::{Assign, CreateSchedule, Placement, ResetBudget, SetBudget};
 use stratavore_model::{
-    Actor, Command, Millis, NodeId, OnDisconnect, Outcome, RunnerId, SessionSpec, waited_enough,
+    Actor, Command, Millis, NodeId, OnDisconnect, Outcome, RunnerId, SessionSpec, has_silence_outlasted,
 };
-use stratavore_node::sans_io::spending::{Reports, due, next_time, renewals, window};
+use stratavore_node::sans_io::spending::{
+    HostUsageReports, due_renewals, due_schedule_commands, next_time, period_containing,
+};
 use stratavore_proto::v1::UsageReports;
 use stratavore_scheduler::{View, plan};
 
@@ -30,8 +32,8 @@ impl World {
         let (state, now, random) = (&self.lab.state, self.lab.now, &mut self.random);
         let fresh_id =
             || Some(RunnerId::from_random(std::array::from_fn(|_| random.next().to_le_bytes()[0])));
-        let renewed = renewals(state, now).into_iter().map(Command::RenewBudgets);
-        for command in renewed.chain(due(state, now, fresh_id)) {
+        let renewed = due_renewals(state, now).into_iter().map(Command::RenewBudgets);
+        for command in renewed.chain(due_schedule_commands(state, now, fresh_id)) {
             self.send(SimEvent::Commit {
                 command: Box::new(command),
                 term: self.lab.term,
@@ -44,24 +46,24 @@ impl World {
             let placements: Vec<_> =
                 planned.into_iter().map(|(runner, host)| Placement { runner, host }).collect();
             if !placements.is_empty() {
-                self.lab.system(Command::Assign(Assign { placements }))?;
+                self.lab.apply_as_system(Command::Assign(Assign { placements }))?;
             }
         }
         self.judge.none_is_late(self.now, self.elected_at.max(self.lossy_until + DELAY_MAX))
     }
 
-    fn fence(&mut self, at: usize) -> Step {
-        let (id, waited) = (self.hosts[at].id, self.now - self.hosts[at].renewed_at.max(self.elected_at));
-        if !waited_enough(self.hold, waited) {
+    fn fence(&mut self, host: usize) -> Step {
+        let (id, waited) = (self.hosts[host].id, self.now - self.hosts[host].renewed_at.max(self.elected_at));
+        if !has_silence_outlasted(self.hold, waited) {
             return Ok(());
         }
         let runners: Vec<_> = self.lab.state.runners_on(id).map(|runner| runner.id).collect();
         if !runners.is_empty() {
             self.lab.fence(id, waited, &runners)?;
-            self.hosts[at].starts.iter_mut().for_each(|start| start.is_fenced = true);
-            self.note("fence", format!("of host-{at}"));
-            self.after_fence(at)?;
-            for start in &self.hosts[at].starts {
+            self.hosts[host].starts.iter_mut().for_each(|start| start.is_fenced = true);
+            self.note("fence", format!("of host-{host}"));
+            self.after_fence(host)?;
+            for start in &self.hosts[host].starts {
                 self.judge.is_set_aside(&self.lab.state, self.now, &start.spender)?;
             }
         }
@@ -89,7 +91,7 @@ impl World {
 
     pub(super) fn reports(&mut self, caller: Caller, usage_reports: UsageReports) {
         if self.has_leader() {
-            let reports = Reports::new(self.hosts[caller.host].id, usage_reports.clone());
+            let reports = HostUsageReports::new(self.hosts[caller.host].id, usage_reports.clone());
             let commands = reports.commands(&self.lab.state, self.lab.now);
             self.send(SimEvent::Charge(caller, usage_reports, commands));
         }
@@ -103,13 +105,13 @@ impl World {
     ) -> Step {
         let host = self.hosts[caller.host].id;
         for command in commands {
-            let is_hosts = matches!(command, Command::ChargeUsage(_));
-            let actor = if is_hosts { Actor::Host(host) } else { Actor::Node(NodeId(1)) };
+            let is_from_host = matches!(command, Command::ChargeUsage(_));
+            let actor = if is_from_host { Actor::Host(host) } else { Actor::Node(NodeId(1)) };
             self.apply(actor, command).map(|outcome| outcome.reply.into_result()).transpose()?;
         }
         // Without a leader, the node counts as having crashed before it could answer.
         if self.has_leader() {
-            let answer = Reports::new(host, usage_reports).answer(&self.lab.state, self.lab.now);
+            let answer = HostUsageReports::new(host, usage_reports).answer(&self.lab.state, self.lab.now);
             self.send(SimEvent::Answer { caller, answer: self.alter_answer(answer), given_at: self.now });
         }
         Ok(())
@@ -124,9 +126,9 @@ impl World {
     pub(super) fn set_budget(&mut self, budget: usize, amount: u64) -> Step {
         let BudgetSpec { scope, period, unit, action, .. } = self.judge.budget_specs[budget].clone();
         self.note("budget set", format!("{scope} {period:?} {amount} {unit:?} {action:?}"));
-        let (time_zone, window) = (ZONE.into(), window(period, ZONE, self.lab.now)?);
+        let (time_zone, window) = (ZONE.into(), period_containing(period, ZONE, self.lab.now)?);
         let set = SetBudget { scope, period, unit, amount, action: Some(action), time_zone, window };
-        self.lab.user(Command::SetBudget(set))?;
+        self.lab.apply_as_admin(Command::SetBudget(set))?;
         self.judge.changed(budget, amount, self.now);
         Ok(())
     }
@@ -135,7 +137,7 @@ impl World {
         let BudgetSpec { scope, period, unit, .. } = self.judge.budget_specs[budget].clone();
         self.note("budget reset", format!("{scope} {period:?} {unit:?}"));
         let reset = ResetBudget { scope, period: Some(period), unit: Some(unit), remove: false };
-        self.lab.user(Command::ResetBudget(reset))?;
+        self.lab.apply_as_admin(Command::ResetBudget(reset))?;
         self.judge.was_reset(budget, self.now);
         Ok(())
     }
@@ -147,7 +149,7 @@ impl World {
         (launch.spec.on_disconnect, launch.spec.hold_ms) = (OnDisconnect::Stop, self.hold);
         launch.spec.session = Some(Box::new(SessionSpec { needs: PROGRAM.into(), ..SessionSpec::default() }));
         let runner = launch.ids[0];
-        self.lab.user(Command::Launch(launch)).ok()?;
+        self.lab.apply_as_admin(Command::Launch(launch)).ok()?;
         Some(format!("session:{}", self.lab.state.runner(runner)?.spec.session.as_ref()?.id))
     }
 
@@ -167,7 +169,7 @@ impl World {
         };
         let project = launch.project.clone();
         let create = CreateSchedule { id, launch, cron, time_zone: ZONE.into(), first_at };
-        self.lab.user(Command::CreateSchedule(Box::new(create)))?;
+        self.lab.apply_as_admin(Command::CreateSchedule(Box::new(create)))?;
         self.judge.schedules.push(Schedule { project, times, count, done_until: self.now });
         Ok(())
     }

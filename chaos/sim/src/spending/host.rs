@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use stratavore_model::command::{JoinSession, NotePrograms, Observation};
-use stratavore_model::spending::scopes;
+use stratavore_model::spending::session_scopes;
 use stratavore_model::{Command, Epoch, Exit, HostId, RunnerId, RunnerRecord, RunnerState};
 use stratavore_proto::v1::{self, UsageAnswer, UsageItem, UsageReports};
-use stratavore_proxy::sans_io::{AdmitDecision, Counter, Entry, Runner, Ticket, Tokens};
+use stratavore_proxy::sans_io::{AdmitDecision, Counter, LedgerEntry, PendingRequest, RunnerContext, Tokens};
 use stratavore_proxy::{Clocks, Dir, Reporter, Route};
 use uuid::Uuid;
 
@@ -36,7 +36,7 @@ thread_local! {
 
 const CLOCKS: Clocks = Clocks { boot_ms: || CURRENT_CLOCKS.get().0, unix_ms: || CURRENT_CLOCKS.get().1 };
 
-/// The behaviour of a project's sessions; each value is a maximum, and the actual one varies.
+/// The behaviour of a project's sessions. Token counts, concurrency and times are maximums; the actual values vary.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Program {
     pub(super) input: u64,
@@ -66,7 +66,7 @@ pub(super) struct Host {
     hold: u64,
     connections: u64,
     calls: u64,
-    /// The starts that the call in flight reports on.
+    /// The names of the starts whose usage reports are in the call that is in flight.
     calling: Option<Vec<String>>,
     round_at: u64,
     pub(super) starts: Vec<Start>,
@@ -80,12 +80,12 @@ pub(super) struct Start {
     program: Program,
     /// The agent's and the proxy's state for this start. Each is recreated when its process restarts.
     reporter: Option<Reporter>,
-    process: Option<Arc<Runner>>,
+    process: Option<Arc<RunnerContext>>,
     /// The time of the cluster's last answer. The program starts with the first answer.
     heard_at: Option<u64>,
     asks_at: u64,
     admits_at: u64,
-    waiting: Vec<Ticket>,
+    waiting: Vec<PendingRequest>,
     running: Vec<Running>,
     /// Its deadline has passed. Its leftover processes still send requests until the agent learns of that.
     is_over: bool,
@@ -95,14 +95,14 @@ pub(super) struct Start {
 
 #[derive(Debug)]
 struct Running {
-    entry: Box<Entry>,
+    entry: Box<LedgerEntry>,
     sent_at: u64,
     ends_at: u64,
 }
 
 impl Start {
     pub(super) fn waiting_inputs(&self) -> Vec<u64> {
-        self.waiting.iter().map(|ticket| ticket.estimate.input).collect()
+        self.waiting.iter().map(|request| request.estimate.input).collect()
     }
 
     pub(super) fn end(&mut self) {
@@ -151,7 +151,7 @@ impl Host {
         self.starts.iter_mut().for_each(|start| start.process = None);
     }
 
-    /// `loses_estimates`: only for a mutant proxy.
+    /// Kills the proxy. With `loses_estimates` (a mutant), the estimated usage of its running requests is lost.
     pub(super) fn kill_proxy(&mut self, loses_estimates: bool) -> io::Result<()> {
         for start in &mut self.starts {
             start.running.retain_mut(|running| running.entry.counter.take_if(|_| loses_estimates).is_none());
@@ -218,7 +218,9 @@ impl World {
         let done: Vec<_> = start.running.extract_if(.., |running| running.ends_at <= self.now).collect();
         for Running { mut entry, sent_at, .. } in done {
             let output = self.random.between(start.program.output / 2, start.program.output + 1);
-            entry.follow(Some(format!("data: {{\"usage\":{{\"output_tokens\":{output}}}}}\n\n").as_bytes()));
+            entry.count_chunk(Some(
+                format!("data: {{\"usage\":{{\"output_tokens\":{output}}}}}\n\n").as_bytes(),
+            ));
             self.judge.answer(&start.spender, output, sent_at)?;
             start.admits_at = self.now;
             if self.random.chance(start.program.ends) {
@@ -237,12 +239,17 @@ impl World {
             return Ok(());
         }
         let load = || {
-            Runner::load(&self.hosts[at].dir, &start.spender.name, |_, _| CURRENT_CLOCKS.get().2, CLOCKS)
-                .map(Arc::new)
+            RunnerContext::load(
+                &self.hosts[at].dir,
+                &start.spender.name,
+                |_, _| CURRENT_CLOCKS.get().2,
+                CLOCKS,
+            )
+            .map(Arc::new)
         };
         let runner = start.process.take().or_else(load).ok_or_else(no_route)?;
         start.process = Some(Arc::clone(&runner));
-        start.waiting.push(Ticket {
+        start.waiting.push(PendingRequest {
             runner,
             number: self.random.next(),
             item: UsageItem { model: "m".into(), subscription, ..UsageItem::default() },
@@ -260,13 +267,13 @@ impl World {
         }
         start.admits_at = self.now + ROUND;
         let name = &start.spender.name;
-        for ticket in std::mem::take(&mut start.waiting) {
-            match ticket.admit(0)? {
-                AdmitDecision::Go(_) if start.is_fenced => {
+        for request in std::mem::take(&mut start.waiting) {
+            match request.admit(0)? {
+                AdmitDecision::Admitted(_) if start.is_fenced => {
                     return broken("fence", format!("{name} sends after its fence"));
                 }
-                AdmitDecision::Go(mut entry) => {
-                    let input = ticket.estimate.input;
+                AdmitDecision::Admitted(mut entry) => {
+                    let input = request.estimate.input;
                     self.note("request", format!("of {name}: {input} tokens"));
                     self.judge.request(
                         &start.spender,
@@ -275,9 +282,9 @@ impl World {
                         start.heard_at.unwrap_or(self.now),
                     )?;
                     self.judge.is_set_aside(&self.lab.state, self.now, &start.spender)?;
-                    entry.counter = Some(Counter::new(ticket.estimate, true));
+                    entry.counter = Some(Counter::new(request.estimate, true));
                     if self.random.chance(500) {
-                        entry.follow(Some(
+                        entry.count_chunk(Some(
                             format!("data: {{\"usage\":{{\"input_tokens\":{input}}}}}\n\n").as_bytes(),
                         ));
                     }
@@ -285,7 +292,7 @@ impl World {
                     start.running.push(Running { entry, sent_at: self.now, ends_at });
                 }
                 AdmitDecision::Refused(why) => self.note("request refused", format!("of {name}: {why}")),
-                AdmitDecision::Parked | AdmitDecision::Throttled(_) => start.waiting.push(ticket),
+                AdmitDecision::AwaitsGrant | AdmitDecision::Throttled(_) => start.waiting.push(request),
             }
         }
         Ok(())
@@ -310,12 +317,14 @@ impl World {
             let start =
                 host.starts.iter().find(|start| (start.runner, start.spender.epoch) == (runner.id, epoch));
             if runner.state == RunnerState::Starting {
-                observations.push(lab.observed(runner.id, epoch, 1, RunnerState::Running));
+                observations.push(lab.build_observation(runner.id, epoch, 1, RunnerState::Running));
                 new.extend(runner.spec.session.as_ref().map(|session| (runner.clone(), session.id, epoch)));
             } else if start.map_or_else(|| self.random.chance(40), |start| start.has_ended) {
                 let exit = Some(Exit { code: Some(0), reason: "exited".into(), ..Exit::default() });
-                observations
-                    .push(Observation { exit, ..lab.observed(runner.id, epoch, 2, RunnerState::Terminated) });
+                observations.push(Observation {
+                    exit,
+                    ..lab.build_observation(runner.id, epoch, 2, RunnerState::Terminated)
+                });
             }
         }
         if !observations.is_empty() {
@@ -326,15 +335,15 @@ impl World {
 
     fn start(&mut self, at: usize, runner: &RunnerRecord, session: Uuid, epoch: Epoch) -> Step {
         let (name, project) = (format!("{}@{epoch}", runner.name), runner.project.to_string());
-        let Some(&(_, program)) = self.programs.iter().find(|(own, _)| *own == project) else {
+        let Some(&(_, program)) = self.programs.iter().find(|(owner, _)| *owner == project) else {
             return Ok(());
         };
         self.note("start", format!("of {name} on host-{at}"));
         self.lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: None }))?;
         let (host, wire_epoch) =
             (&mut self.hosts[at], v1::Epoch { incarnation: epoch.incarnation, index: epoch.index });
-        host.dir.save(&name, &Route::new(&session.to_string(), wire_epoch, &project, "host")?)?;
-        let scopes = scopes(&project, &runner.created_by, session);
+        host.dir.save_route(&name, &Route::new(&session.to_string(), wire_epoch, &project, "host")?)?;
+        let scopes = session_scopes(&project, &runner.created_by, session);
         host.starts.push(Start {
             runner: runner.id,
             spender: Spender { name, session, epoch, project, scopes, subscription: program.subscription },
@@ -359,7 +368,7 @@ impl World {
         let host = &mut self.hosts[at];
         host.show_clocks(now, false);
         let is_urgent = |start: &Start| {
-            !start.waiting.is_empty() && start.reporter.as_ref().is_some_and(Reporter::is_urgent)
+            !start.waiting.is_empty() && start.reporter.as_ref().is_some_and(Reporter::is_report_urgent)
         };
         let is_due = now >= host.round_at || (host.calling.is_none() && host.starts.iter().any(is_urgent));
         if host.starts.is_empty() || !is_due {
@@ -373,7 +382,7 @@ impl World {
             let files = if keeps_grants { files_of(&host.dir, name)? } else { Vec::new() };
             usage_reports
                 .reports
-                .push(start.reporter.insert(reporter.ok_or_else(no_route)?).report(start.has_ended)?);
+                .push(start.reporter.insert(reporter.ok_or_else(no_route)?).build_report(start.has_ended)?);
             put_back(files)?;
         }
         host.calling = Some(host.starts.iter().map(|start| start.spender.name.clone()).collect());
@@ -399,7 +408,7 @@ impl World {
             if terms.known {
                 (start.heard_at, start.admits_at) = (Some(given_at), now);
             }
-            start.reporter.as_mut().map_or(Ok(()), |reporter| reporter.accept(terms))?;
+            start.reporter.as_mut().map_or(Ok(()), |reporter| reporter.apply_reply(terms))?;
         }
         host.starts.retain(|start| !start.has_ended || host.dir.route(&start.spender.name).is_some());
         Ok(())

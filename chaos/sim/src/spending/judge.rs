@@ -105,7 +105,7 @@ pub(super) struct Schedule {
     pub(super) project: ProjectName,
     pub(super) times: Times,
     pub(super) count: usize,
-    /// No firing up to this time is outstanding.
+    /// Every firing that was due up to this time has been handled.
     pub(super) done_until: u64,
 }
 
@@ -116,7 +116,7 @@ pub(super) struct Judge {
     accounts: BTreeMap<(usize, u64), Account>,
     /// Requests, tokens and millionths of a dollar, by project and whether a subscription covers them.
     invoice: BTreeMap<(String, bool), [u64; 3]>,
-    /// Tokens in and out, by spender.
+    /// Input and output tokens, by spender.
     totals: BTreeMap<String, [u64; 2]>,
     pub(super) schedules: Vec<Schedule>,
 }
@@ -145,10 +145,12 @@ impl Judge {
 
     /// The provider accepts a request from a host that last heard from the cluster at `heard_at`.
     pub(super) fn request(&mut self, spender: &Spender, input: u64, now: u64, heard_at: u64) -> Step {
-        let is_over = |budget: &&BudgetSpec| {
+        let period_changed = |budget: &&BudgetSpec| {
             berlin::number(budget.period, heard_at) != berlin::number(budget.period, now)
         };
-        if let Some(budget) = self.budget_specs.iter().filter(|budget| budget.binds(spender)).find(is_over) {
+        if let Some(budget) =
+            self.budget_specs.iter().filter(|budget| budget.binds(spender)).find(period_changed)
+        {
             let (name, period) = (&spender.name, budget.period.as_str());
             return broken("period", format!("{name} sends on a grant of the {period} budget's last period"));
         }
@@ -175,10 +177,10 @@ impl Judge {
             account.spent += spender.cost(budget.unit, [input, output]);
             let longest = account.answers.entry(spender.name.clone()).or_default();
             *longest = spender.cost(budget.unit, [0, output]).max(*longest);
-            let most = (account.highest + account.answers.values().sum::<u64>()) * (1 + account.resets);
-            if account.spent > most {
+            let limit = (account.highest + account.answers.values().sum::<u64>()) * (1 + account.resets);
+            if account.spent > limit {
                 let what = format!(
-                    "{} is spent, and with one answer each it allows {most}: {budget:?}",
+                    "{} is spent, and with one answer each it allows {limit}: {budget:?}",
                     account.spent
                 );
                 return broken("overrun", what);
@@ -190,7 +192,7 @@ impl Judge {
     /// Checks that the spender's usage is on the bill or still granted to it, except for one answer;
     /// otherwise others could spend it again.
     pub(super) fn is_set_aside(&mut self, state: &State, now: u64, spender: &Spender) -> Step {
-        let Some(meter) = spending::meter(state, spender.session, spender.epoch) else { return Ok(()) };
+        let Some(meter) = spending::find_meter(state, spender.session, spender.epoch) else { return Ok(()) };
         let usage = meter.readings.iter().fold(Usage::default(), |sum, reading| sum.plus(reading.usage));
         let total = self.totals.get(&spender.name).copied().unwrap_or_default();
         for (at, budget) in self.budget_specs.clone().iter().enumerate() {
@@ -199,31 +201,31 @@ impl Judge {
             let (Some(row), Some(answer)) = (budget.row(state), answer) else { continue };
             let grant =
                 meter.grants.iter().find(|grant| grant.budget == row.key() && grant.opened == row.opened);
-            let known =
+            let accounted =
                 spender.cost(budget.unit, [usage.input, usage.output]) + grant.map_or(0, |grant| grant.left);
             let (name, spent) = (&spender.name, spender.cost(budget.unit, total));
-            if spent > known + answer {
+            if spent > accounted + answer {
                 return broken(
                     "grant",
-                    format!("{name} has spent {spent}, and {known} is billed or granted of {row}"),
+                    format!("{name} has spent {spent}, and {accounted} is billed or granted of {row}"),
                 );
             }
         }
         Ok(())
     }
 
-    /// Checks, long after the last fault, that a session whose requests of these sizes are waiting has a
-    /// budget that is too small for one of them.
+    /// Checks that a session waits only because a budget has too little left for one of its requests. `inputs`
+    /// has the input tokens of each waiting request. Only valid long after the last fault.
     pub(super) fn waits(&self, state: &State, now: u64, spender: &Spender, inputs: &[u64]) -> Step {
-        let is_reason = |budget: &BudgetSpec| {
+        let explains_wait = |budget: &BudgetSpec| {
             budget.row(state).is_some_and(|row| {
-                let is_short = |input: &u64| row.spent + spender.cost(budget.unit, [*input, 0]) > row.amount;
+                let exceeds = |input: &u64| row.spent + spender.cost(budget.unit, [*input, 0]) > row.amount;
                 berlin::number(budget.period, row.window.until.0 - 1) == berlin::number(budget.period, now)
-                    && inputs.iter().any(is_short)
+                    && inputs.iter().any(exceeds)
             })
         };
         let parks = |budget: &&BudgetSpec| budget.binds(spender) && budget.action == Action::Park;
-        if inputs.is_empty() || self.budget_specs.iter().filter(parks).any(is_reason) {
+        if inputs.is_empty() || self.budget_specs.iter().filter(parks).any(explains_wait) {
             return Ok(());
         }
         broken("waits", format!("{} waits with {inputs:?} tokens, which every budget has", spender.name))
@@ -264,9 +266,10 @@ impl Judge {
     pub(super) fn applied(&mut self, state: &State, outcome: &Outcome, decided_at: u64) -> Step {
         for schedule in &mut self.schedules {
             let Schedule { project, times, count, done_until } = schedule;
-            let own = || outcome.events.iter().filter(|event| event.project.as_ref() == Some(project));
-            let has = |kind| own().filter(|event| event.kind == kind).count();
-            if has(EventKind::ScheduleFired) + has(EventKind::ScheduleSkipped) == 0 {
+            let project_events =
+                || outcome.events.iter().filter(|event| event.project.as_ref() == Some(project));
+            let count_of = |kind| project_events().filter(|event| event.kind == kind).count();
+            if count_of(EventKind::ScheduleFired) + count_of(EventKind::ScheduleSkipped) == 0 {
                 continue;
             }
             if times.last(decided_at) <= *done_until {
@@ -276,7 +279,7 @@ impl Judge {
                 );
             }
             *done_until = decided_at;
-            let (launched, live) = (has(EventKind::RunnerLaunched), state.live(project));
+            let (launched, live) = (count_of(EventKind::RunnerLaunched), state.live_runner_count_of(project));
             let is_right = (launched == *count && live == launched) || (launched == 0 && live > 0);
             if !is_right {
                 return broken(

@@ -45,7 +45,7 @@ impl World {
         }
         if mutant == Mutant::AskWithoutRevision
             && let Some(ask) = &mut report.ask
-            && let Some(meter) = spending::meter(&self.lab.state, report.session, report.epoch)
+            && let Some(meter) = spending::find_meter(&self.lab.state, report.session, report.epoch)
         {
             ask.revision = meter.revision;
         }
@@ -62,13 +62,13 @@ impl World {
             Mutant::MissedTimeIsLost if self.lab.now.since(fire.due_at) > 5000 => fire.runners.clear(),
             Mutant::NextTimeIn24Hours => fire.next_at = Some(fire.due_at.plus(DAY_MS)),
             Mutant::TimesOverlap => {
-                let forgetful = |mut row| {
+                let clear_runners = |mut row| {
                     if let Row::Schedule(schedule) = &mut row {
                         Arc::make_mut(schedule).runners.clear();
                     }
                     row
                 };
-                *state = State::from_rows(state.rows().map(forgetful).collect::<Vec<_>>());
+                *state = State::from_rows(state.rows().map(clear_runners).collect::<Vec<_>>());
             }
             _ => {}
         }
@@ -101,7 +101,7 @@ impl World {
             ..v1::UsageReport::default()
         });
         let usage_reports = UsageReports { reports: closed.collect(), ..UsageReports::default() };
-        let reports = stratavore_node::sans_io::spending::Reports::new(host.id, usage_reports);
+        let reports = stratavore_node::sans_io::spending::HostUsageReports::new(host.id, usage_reports);
         let charge = reports.commands(&self.lab.state, self.lab.now).pop();
         charge.map(|command| self.lab.as_host(host.id, command)).transpose()?;
         Ok(())

@@ -1,14 +1,14 @@
 //! `stratavore-sim spending`: budgets, grants and schedules in virtual time (S8, S9, S10).
 //!
 //! ```text
-//!  programs --> proxy: admit, ledger --> provider, which counts: the judge
+//!  programs --> proxy: admit, ledger --> provider, whose own count the checks use
 //!                 | files
-//!               agent: reports <-- calls that are late, lost, doubled --> node, leader --> apply
+//!               agent: reports <-- calls that are late, lost, duplicated --> node, leader --> apply
 //! ```
 //!
-//! The decision logic is the product's: apply, the planner, a node's answer to reports, the leader's calendar and schedules, and the
-//! proxy's admission, ledger and reports, on in-memory files. Programs, provider, network, hosts' clocks, the log and leases are
-//! simulated. The worlds of `--seed` test those last two, and nodes' clocks.
+//! The decision logic is the product's: apply, the planner, a node's answer to reports, the leader's calendar and schedules,
+//! and the proxy's admission, ledger and reports, on in-memory files. Programs, provider, network, hosts' clocks, the log
+//! and leases are simulated. The log, leases and nodes' clocks are tested by the main simulation (`--seed`).
 //!
 //! A grant is the part of a budget that a host may spend without asking the cluster. A mutant is a bug that
 //! the simulation injects on purpose.

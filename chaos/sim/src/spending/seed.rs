@@ -15,7 +15,7 @@ use crate::random::Random;
 
 const PROJECTS: [&str; 3] = ["api", "docs", "web"];
 const PERIODS: [Period; 4] = [Period::Hourly, Period::Daily, Period::Weekly, Period::Monthly];
-/// Seconds before the period ends, and after.
+/// How many seconds of faults are simulated before and after the end of the period.
 const BEFORE: u64 = 120;
 const AFTER: u64 = 90;
 /// Time enough for all reports, for unused grants to be recalled, and for all waiting requests to be
@@ -56,22 +56,22 @@ fn one_of<T: Copy, const N: usize>(random: &mut Random, all: [T; N]) -> T {
 /// The check that failed.
 pub fn play(seed: u64, mutant: Option<Mutant>) -> Result<Tally, Failure> {
     let mut random = Random::new(seed, "spending");
-    let (day, first) = (random.between(1, 300), MONTHS[random.index(10)]);
+    let (day, month_start) = (random.between(1, 300), MONTHS[random.index(10)]);
     let changes = CHANGE_DAYS.map(berlin::change);
-    let ends = [
+    let period_ends = [
         berlin::midnight(day) + 9 * HOUR,
         berlin::midnight(day),
-        berlin::midnight(first),
+        berlin::midnight(month_start),
         changes[0],
         changes[1],
     ];
-    let begins = one_of(&mut random, ends) - BEFORE * SECOND + random.below(SECOND / 4);
+    let start_time = one_of(&mut random, period_ends) - BEFORE * SECOND + random.below(SECOND / 4);
     let mut clocks: Vec<_> =
         (0..random.between(1, 3)).map(|_| one_of(&mut random, [-CLOCK_PPM_MAX, 0, CLOCK_PPM_MAX])).collect();
     // The clock of the host that the targeted fault cuts off.
     clocks.insert(0, -CLOCK_PPM_MAX);
     let hold = one_of(&mut random, [20, 120]) * SECOND;
-    World::new(random, begins, &clocks, hold, mutant)?.run(|world| {
+    World::new(random, start_time, &clocks, hold, mutant)?.run(|world| {
         world.set_up()?;
         world.inject_faults()?;
         world.heal()
@@ -108,10 +108,10 @@ impl World {
         self.add_schedule(Times::EverySeconds(every), 2)
     }
 
-    /// Adds a random budget of at most about `most` tokens.
-    fn add_random_budget(&mut self, scope: &str, most: u64) -> Step {
+    /// Adds a random budget of at most about `max_tokens` tokens.
+    fn add_random_budget(&mut self, scope: &str, max_tokens: u64) -> Step {
         let random = &mut self.random;
-        let (unit, each) = one_of(random, [(Unit::Tokens, 1), (Unit::MicroUsd, 3)]);
+        let (unit, per_token) = one_of(random, [(Unit::Tokens, 1), (Unit::MicroUsd, 3)]);
         let budget = BudgetSpec {
             scope: scope.into(),
             period: if random.chance(600) { Period::Hourly } else { one_of(random, PERIODS) },
@@ -121,7 +121,7 @@ impl World {
             } else {
                 one_of(random, [Action::Stop, Action::Warn])
             },
-            amount: random.between(most / 10, most) * each,
+            amount: random.between(max_tokens / 10, max_tokens) * per_token,
         };
         self.add_budget(budget)
     }
@@ -130,11 +130,11 @@ impl World {
         // A few kinds of faults together find more bugs than all at once.
         let faults: Vec<_> = FAULTS.into_iter().filter(|_| self.random.chance(550)).collect();
         // A targeted fault: one host is cut off from long before the period's end until after it.
-        let leaves_at = self.random.between(5, 25) * one_of(&mut self.random, [1, 1, 100]);
+        let cut_off_at = self.random.between(5, 25) * one_of(&mut self.random, [1, 1, 100]);
         // A targeted load: every program sends a request in the first moment of the next period.
         let all_at_once = self.random.chance(600);
         for second in 0..BEFORE + AFTER {
-            if second == leaves_at {
+            if second == cut_off_at {
                 self.note("host cut off", "(host-0, until the next period)".into());
                 self.hosts[0].cut_until = self.now + BEFORE * SECOND;
             }
@@ -217,8 +217,9 @@ impl World {
     /// Lowers the global budget to what is spent or granted and launches a new session, so that grants have
     /// to be recalled over a lossy network.
     fn force_recall(&mut self) -> Step {
-        let taken = budgets(&self.lab.state, Some(GLOBAL)).map(|row| row.spent + row.granted).sum();
-        self.set_budget(0, taken)?;
+        let spent_or_granted =
+            budgets(&self.lab.state, Some(GLOBAL)).map(|row| row.spent + row.granted).sum();
+        self.set_budget(0, spent_or_granted)?;
         self.launch(PROJECTS[1]);
         self.pass(3 * SECOND)?;
         self.lossy_until = self.now + DELAY_MAX;

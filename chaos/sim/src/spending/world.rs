@@ -1,5 +1,5 @@
-//! The state of one spending simulation (a world) and its upcoming events. Times are true times, in ms of the
-//! Unix epoch.
+//! The state of one spending simulation (a world) and its upcoming events. Times are in ms since the Unix
+//! epoch, without any host's clock error.
 
 use stratavore_model::command::SetPrices;
 use stratavore_model::{Command, Millis};
@@ -62,11 +62,11 @@ pub(super) struct World {
     pub(super) programs: Vec<(String, Program)>,
     pub(super) judge: Judge,
     pub(super) mutant: Option<Mutant>,
-    /// Programs make new requests.
+    /// Whether programs make new requests.
     pub(super) is_busy: bool,
-    /// Before this no node leads.
+    /// There is no leader until this time.
     pub(super) elected_at: u64,
-    /// Before this messages are late, lost and doubled.
+    /// Until this time, messages may be delayed, lost or duplicated.
     pub(super) lossy_until: u64,
     story: Story,
     tally: Tally,
@@ -74,7 +74,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Creates one host for each clock error, in millionths.
+    /// Creates one host for each element of `clocks`, which is that host's clock rate error in parts per million.
     pub(super) fn new(
         random: Random,
         now: u64,
@@ -85,8 +85,8 @@ impl World {
         // Files in memory make syncing free.
         let files = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
         let mut lab = Lab::new();
-        (lab.checked, lab.now) = (false, Millis(now));
-        lab.user(Command::SetPrices(SetPrices { date: "2027-01-01".into(), text: PRICES.into() }))?;
+        (lab.checks_invariants, lab.now) = (false, Millis(now));
+        lab.apply_as_admin(Command::SetPrices(SetPrices { date: "2027-01-01".into(), text: PRICES.into() }))?;
         let join = |(at, ppm): (usize, &i64)| {
             let name = format!("host-{at}");
             Host::new(lab.join_host(&name, 8), files.path().join(name), now, *ppm, hold)
@@ -127,9 +127,9 @@ impl World {
 
     pub(super) fn pass(&mut self, span: u64) -> Step {
         let until = self.now + span;
-        while let Some((at, what)) = self.queue.pop(until) {
+        while let Some((at, event)) = self.queue.pop(until) {
             self.set_time(at);
-            match what {
+            match event {
                 SimEvent::Tick => {
                     (0..self.hosts.len()).try_for_each(|host| self.tick(host))?;
                     self.queue.push(self.now + TICK, SimEvent::Tick);
@@ -164,13 +164,13 @@ impl World {
 
     /// Schedules the arrival of a message or a commit. During a network fault it may be late, lost or
     /// duplicated.
-    pub(super) fn send(&mut self, what: SimEvent) {
+    pub(super) fn send(&mut self, event: SimEvent) {
         if self.now >= self.lossy_until {
-            return self.queue.push(self.now + 5, what);
+            return self.queue.push(self.now + 5, event);
         }
         for _ in 0..*self.random.pick(&[0, 1, 1, 1, 2, 2]).unwrap_or(&1) {
             let longest = if self.random.chance(400) { DELAY_MAX } else { TICK };
-            self.queue.push(self.now + self.random.below(longest), what.clone());
+            self.queue.push(self.now + self.random.below(longest), event.clone());
         }
     }
 

@@ -1,6 +1,6 @@
-//! A year in Berlin without a fault. Sessions with unlimited demand run on an hourly, a daily, a weekly and a monthly budget, and a
-//! schedule fires at a time that one night skips and another has twice. Time is simulated around each midnight, each firing, and every
-//! hour of the two days on which the clocks change.
+//! A year in Berlin without a fault. Sessions with unlimited demand run on an hourly, a daily, a weekly and a monthly budget,
+//! and a schedule fires at 02:30, which daylight saving time skips on one night and repeats on another. Time is simulated around
+//! each midnight, each firing, and every hour of the two days on which the clocks change.
 
 use std::collections::BTreeSet;
 
@@ -34,13 +34,13 @@ const TIMEOUT: u64 = 20 * SECOND;
 ///
 /// The check that failed.
 pub fn play_year(mutant: Option<Mutant>) -> Result<Tally, Failure> {
-    let mut marks: BTreeSet<_> =
+    let mut stops: BTreeSet<_> =
         (0..365).flat_map(|day| [berlin::half_past_two(day), berlin::midnight(day + 1)]).collect();
     for day in CHANGE_DAYS {
         let (first, next) = (berlin::midnight(day), berlin::midnight(day + 1));
-        marks.extend((0..).map(|hour| first + hour * HOUR).take_while(|at| *at < next));
+        stops.extend((0..).map(|hour| first + hour * HOUR).take_while(|at| *at < next));
         // When 02:30 comes for the second time, or would have come without the change.
-        marks.insert(berlin::change(day) + HOUR / 2);
+        stops.insert(berlin::change(day) + HOUR / 2);
     }
     World::new(Random::new(0, "year"), berlin::midnight(0), &[0, 0], 60 * SECOND, mutant)?.run(|world| {
         for period in [Period::Hourly, Period::Daily, Period::Weekly, Period::Monthly] {
@@ -58,8 +58,8 @@ pub fn play_year(mutant: Option<Mutant>) -> Result<Tally, Failure> {
         }
         world.add_schedule(Times::HalfPastTwo, 1)?;
         world.spend()?;
-        for mark in marks {
-            world.skip_to(mark - 2 * SECOND);
+        for stop in stops {
+            world.skip_to(stop - 2 * SECOND);
             world.pass(6 * SECOND)?;
             world.spend()?;
         }
@@ -76,12 +76,12 @@ impl World {
         loop {
             let unused =
                 (0..self.judge.budget_specs.len()).find(|budget| self.judge.spent(*budget, self.now) == 0);
-            let waits = self.hosts.iter().flat_map(|host| &host.starts).all(|start| {
+            let all_waiting = self.hosts.iter().flat_map(|host| &host.starts).all(|start| {
                 let inputs = start.waiting_inputs();
                 !inputs.is_empty()
                     && self.judge.waits(&self.lab.state, self.now, &start.spender, &inputs).is_ok()
             });
-            if unused.is_none() && waits {
+            if unused.is_none() && all_waiting {
                 return Ok(());
             }
             if self.now > began + TIMEOUT {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use stratavore_sim::fuzz::{ALL, Corpus, Effort, Form, Target, run};
 
-/// Enough runs to find a parser that fails on one input in a thousand, and only a few seconds for all
-/// targets.
+/// Enough runs to catch a parser that fails on one input in a thousand, yet all targets together take only a
+/// few seconds.
 const EFFORT: Effort = Effort { runs: 3_000, time: Duration::from_secs(3), seed: 1 };
 
 #[test]
@@ -15,14 +15,14 @@ fn every_stored_input_passes_and_a_short_run_finds_nothing() {
     for target in &ALL {
         let report = run(target, &Corpus::committed(), EFFORT).unwrap();
         assert_eq!(report.failure, None, "{}", target.name);
-        assert!(report.kinds > 1, "{} does the same with every input", target.name);
+        assert!(report.kinds > 1, "{} behaves the same for every input", target.name);
     }
 }
 
 #[test]
 fn every_target_has_a_corpus_and_every_corpus_a_target() {
     let names: BTreeSet<String> = ALL.iter().map(|target| target.name.to_owned()).collect();
-    assert_eq!(names.len(), ALL.len(), "two targets have one name");
+    assert_eq!(names.len(), ALL.len(), "two targets have the same name");
     assert_eq!(Corpus::committed().targets().unwrap().into_iter().collect::<BTreeSet<_>>(), names);
 }
 
@@ -42,7 +42,7 @@ const BROKEN: Target = Target {
 fn a_failing_input_is_minimised_stored_and_tried_again() {
     let dir = tempfile::tempdir().unwrap();
     let corpus = Corpus::at(dir.path());
-    assert!(run(&BROKEN, &corpus, EFFORT).is_err(), "there is nothing to begin with");
+    assert!(run(&BROKEN, &corpus, EFFORT).is_err(), "a run with an empty corpus should fail");
     corpus.write_examples(&BROKEN).unwrap();
     let report = run(&BROKEN, &corpus, EFFORT).unwrap();
     let failure = report.failure.unwrap();

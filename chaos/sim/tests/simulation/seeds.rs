@@ -12,7 +12,7 @@ fn sim(arguments: &[&str]) -> Output {
 fn refused(arguments: &[&str], words: &[&str]) {
     let output = sim(arguments);
     let text = String::from_utf8(output.stderr).unwrap();
-    assert!(!output.status.success(), "{arguments:?} is taken");
+    assert!(!output.status.success(), "{arguments:?} was accepted");
     assert!(words.iter().all(|word| text.contains(word)), "{arguments:?}: {text}");
 }
 
@@ -44,9 +44,9 @@ fn mutants_need_a_build_with_their_feature() {
 #[test]
 fn a_run_prints_a_summary() {
     let output = sim(&["--seeds", "1..3", "--minutes", "1"]);
-    let page = String::from_utf8(output.stdout).unwrap();
+    let summary = String::from_utf8(output.stdout).unwrap();
     for word in ["2 played, 0 failed", "virtual hours", "real time per core", "committed entries", "held"] {
-        assert!(page.contains(word), "{word}: {page}");
+        assert!(summary.contains(word), "{word}: {summary}");
     }
     assert!(output.status.success());
 }
@@ -59,7 +59,7 @@ fn holds(case: &Case) -> Outcome {
 }
 
 #[test]
-fn some_seeds_hold() {
+fn some_seeds_pass() {
     for seed in 1..7 {
         let outcome = holds(&Case::new(seed, 3));
         assert!(outcome.entries > 20, "nothing happened: {outcome:?}");
@@ -67,7 +67,7 @@ fn some_seeds_hold() {
 }
 
 #[test]
-fn p5_a_world_whose_idle_hosts_pause_holds() {
+fn p5_invariants_hold_while_idle_hosts_renew_less_often() {
     let outcome = holds(&Case::new(8, 3));
     assert!(outcome.tally["host.paused"] > 0 && outcome.tally["runner.placed"] > 0, "{:?}", outcome.tally);
 }
@@ -75,7 +75,7 @@ fn p5_a_world_whose_idle_hosts_pause_holds() {
 /// Hosts come back after every kind of reboot, restore and copy.
 #[test]
 fn hosts_come_back_and_their_work_goes_on() {
-    let ways = [
+    let faults = [
         FaultKind::BootLoop,
         FaultKind::Shutdown,
         FaultKind::OldDirectory,
@@ -83,14 +83,14 @@ fn hosts_come_back_and_their_work_goes_on() {
         FaultKind::SecondCluster,
     ];
     for seed in 1..4 {
-        let outcome = holds(&Case { only: ways.to_vec(), ..Case::new(seed, 3) });
-        assert!(!outcome.faults.is_empty(), "nothing went wrong: {outcome:?}");
+        let outcome = holds(&Case { only: faults.to_vec(), ..Case::new(seed, 3) });
+        assert!(!outcome.faults.is_empty(), "no fault was injected: {outcome:?}");
     }
 }
 
-/// The cluster of this seed is founded at the version of the first release, and stays there.
+/// The cluster of this seed is created at the first release's cluster version and is never finalized.
 #[test]
-fn p22_a_cluster_that_is_not_finalized_holds() {
+fn p22_invariants_hold_in_a_cluster_that_is_not_finalized() {
     holds(&Case::new(30, 3));
 }
 
@@ -98,12 +98,12 @@ fn p22_a_cluster_that_is_not_finalized_holds() {
 #[test]
 fn p30_hosts_that_joined_after_the_backup_are_waited_for() {
     let restored = |seed| holds(&Case { only: vec![FaultKind::Restore], ..Case::new(seed, 10) });
-    let forgets = |seed: u64| restored(seed).tally.contains_key("host.forgotten");
-    assert!((1..60).any(forgets), "no cluster was restored from before a host joined");
+    let forgets_a_host = |seed: u64| restored(seed).tally.contains_key("host.forgotten");
+    assert!((1..60).any(forgets_a_host), "no cluster was restored from before a host joined");
 }
 
 /// Regression test for finding 1 in FINDINGS.md.
 #[test]
-fn p4_placement_does_not_feed_itself_while_clocks_differ() {
+fn p4_refused_placements_do_not_loop_while_clocks_differ() {
     holds(&Case::new(22, 10));
 }

@@ -3,7 +3,7 @@
 use stratavore_sim::steady::{SHORT, play};
 
 #[test]
-fn p26_a_load_that_grows_old_leaves_every_table_within_its_bounds() {
+fn p26_a_day_of_steady_load_leaves_every_table_within_its_bounds() {
     let played = play(SHORT, None).unwrap();
     assert!(played.requests > 25_000 && played.hours > 26.0, "{played:?}");
 }

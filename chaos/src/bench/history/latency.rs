@@ -14,15 +14,15 @@ pub(super) fn launches() -> Vec<Figure> {
     let consumer = Consumer::start(&broker, "everything", "#");
     let with = farm_with(&[postgres.configuration(), broker.configuration()]);
     let without = farm_with(&[]);
-    let (mut slow, mut fast) = (Samples::default(), Samples::default());
+    let (mut with_history, mut without_history) = (Samples::default(), Samples::default());
     for turn in 0..TURNS {
-        fast.extend(through(&without, turn));
-        slow.extend(through(&with, turn));
+        without_history.extend(through(&without, turn));
+        with_history.extend(through(&with, turn));
     }
     drop(consumer);
     vec![
-        Figure::new("launch_with_history_p50", slow.p50(), "ms", ""),
-        Figure::new("launch_without_history_p50", fast.p50(), "ms", ""),
-        Figure::new("launch_history_ratio", slow.p50() / fast.p50(), "ratio", "about 1x"),
+        Figure::new("launch_with_history_p50", with_history.p50(), "ms", ""),
+        Figure::new("launch_without_history_p50", without_history.p50(), "ms", ""),
+        Figure::new("launch_history_ratio", with_history.p50() / without_history.p50(), "ratio", "about 1x"),
     ]
 }

@@ -16,7 +16,7 @@ use crate::farm::{LocalFarm, Plan};
 /// `runner.launched` and `runner.queued`.
 pub(super) const EVENTS_PER_RUNNER: u32 = 2;
 
-/// After a server outage the node reconnects within seconds, and the backlog takes seconds.
+/// A generous time limit. After a server outage, reconnecting and sending the backlog each take only seconds.
 const WITHIN: Duration = Duration::from_secs(180);
 
 /// Starts one node without hosts, with `sections` added to its configuration.
@@ -64,12 +64,12 @@ pub(super) fn metric(farm: &LocalFarm, name: &str) -> f64 {
 /// Measures the growth per second of a counter, from its first increase until it has grown by `count`.
 pub(super) fn rate_of(farm: &LocalFarm, name: &str, count: u32) -> f64 {
     let before = metric(farm, name);
-    let (began, first) = eventually("the first of them", WITHIN, || {
+    let (began, first) = eventually("the counter to start growing", WITHIN, || {
         let now = metric(farm, name);
         if now > before { Ok((Instant::now(), now)) } else { Err("nothing yet") }
     });
     let end = before + f64::from(count);
-    let last = eventually("the last of them", WITHIN, || {
+    let last = eventually("the counter to reach its target", WITHIN, || {
         let now = metric(farm, name);
         if now >= end { Ok(now) } else { Err(format!("{now} of {end}")) }
     });

@@ -94,10 +94,10 @@ pub(super) fn lag(effort: Effort) -> Vec<Figure> {
     let (farm, channel) = load::farm(&runtime, &[postgres.configuration(), OUTBOX.to_owned()]);
     let seconds = effort.seconds(8);
     load::events_at_rate(&runtime, &channel, EVENTS_PER_SECOND, seconds);
-    let made = f64::from(EVENTS_PER_SECOND) * seconds as f64 * 0.9;
-    eventually_true("the events to be there", SOON, || load::metric(&farm, PROJECTED) >= made);
+    let expected = f64::from(EVENTS_PER_SECOND) * seconds as f64 * 0.9;
+    eventually_true("the events to reach Postgres", SOON, || load::metric(&farm, PROJECTED) >= expected);
     // The first second is excluded, because it includes connecting and cold caches.
-    let lags = |share: f64| {
+    let lag_percentile = |share: f64| {
         let sql = format!(
             "SELECT round((percentile_cont({share}) WITHIN GROUP (ORDER BY extract(epoch FROM \
              pg_xact_commit_timestamp(xmin) - occurred_at) * 1e6))::numeric)::bigint FROM events \
@@ -106,7 +106,7 @@ pub(super) fn lag(effort: Effort) -> Vec<Figure> {
         postgres.number(&sql) as f64 / 1000.0
     };
     vec![
-        Figure::new("projection_lag_p50", lags(0.5), "ms", ""),
-        Figure::new("projection_lag_p99", lags(0.99), "ms", "<= 100 ms at 5,000 events/s"),
+        Figure::new("projection_lag_p50", lag_percentile(0.5), "ms", ""),
+        Figure::new("projection_lag_p99", lag_percentile(0.99), "ms", "<= 100 ms at 5,000 events/s"),
     ]
 }

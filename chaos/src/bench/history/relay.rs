@@ -30,7 +30,7 @@ const EVENTS_PER_SECOND: u32 = 1_000;
 const CONFIRMED: &str = "stratavore_outbox_published_total{result=\"confirmed\"}";
 const PROJECTED: &str = "stratavore_projected_events_total";
 
-/// A durable queue that keeps everything, without a reader.
+/// Declares a durable queue that receives every message and has no consumer.
 fn queue(broker: &Rabbitmq) {
     drop(Consumer::start(broker, "everything", "#"));
 }
@@ -60,7 +60,7 @@ pub(super) fn rate(effort: Effort) -> Vec<Figure> {
     ]
 }
 
-/// Persistent messages with confirms, [`IN_FLIGHT`] at a time.
+/// The minimal publisher: sends persistent messages with confirms, [`IN_FLIGHT`] at a time, and returns the rate.
 async fn bare(broker: &Rabbitmq, messages: u32) -> lapin::Result<f64> {
     let uri = format!("amqp://{USER}:{PASSWORD}@127.0.0.1:{}/%2f", broker.port);
     let connection = Connection::connect(&uri, ConnectionProperties::default()).await?;
@@ -92,8 +92,8 @@ pub(super) fn lateness(effort: Effort) -> Vec<Figure> {
     eventually_true("the first confirm", SOON, || load::metric(&farm, CONFIRMED) > 0.0);
     let seconds = effort.seconds(8);
     load::events_at_rate(&runtime, &channel, EVENTS_PER_SECOND, seconds);
-    let made = f64::from(EVENTS_PER_SECOND) * seconds as f64 * 0.9;
-    eventually_true("the messages to be confirmed", SOON, || load::metric(&farm, CONFIRMED) >= made);
+    let expected = f64::from(EVENTS_PER_SECOND) * seconds as f64 * 0.9;
+    eventually_true("the messages to be confirmed", SOON, || load::metric(&farm, CONFIRMED) >= expected);
     let lateness = consumer.lateness();
     vec![
         Figure::new("event_to_confirm_p99", confirm_p99(&farm), "ms", "<= 50 ms at 1,000 events/s"),

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use stratavore_adapter::{Activity, Conversation, Home, Kind, MEMORY, Mode};
+use stratavore_adapter::{Activity, Conversation, Home, Kind, MEMORY_FOLDER, Mode};
 
 use crate::host::{FORK, Host, KEY, SESSION};
 
@@ -55,12 +55,12 @@ fn typed_lines_are_messages_and_answers() {
 }
 
 #[test]
-fn sub_agents_compact_and_clear_are_followed() {
+fn sub_agents_and_the_compact_and_clear_commands_are_tracked() {
     let mut host = Host::new(Mode::Task, &["claude", "-p", "agent: wait: 1"]);
     host.run().exits(0).has_said("note", "Sub-agent: Done.").has_same_token_counts_as_stub();
     assert!(
         Kind::Claude
-            .agent_files(&host.start.dir)
+            .files_to_checkpoint(&host.start.dir)
             .iter()
             .any(|it| it.to_str().unwrap().ends_with(".meta.json"))
     );
@@ -88,8 +88,8 @@ fn the_activity_of_a_terminal_is_detected() {
         .press("\x1b", |host| host.summary().turns == 1)
         .idle_after(1);
     let mut host = host.moved(Mode::Terminal, Some("wait: 2 ;; status: 429 30"));
-    host.run().until("work", |host| host.activity() == Activity::Working).is_throttled();
-    host.until("an open turn", |host| host.summary().in_turn);
+    host.run().until("the agent to be working", |host| host.activity() == Activity::Working).is_throttled();
+    host.until("a turn in progress", |host| host.summary().in_turn);
     let mut host = host.moved(Mode::Terminal, Some("status: 402"));
     host.run().fails_with("402").has_said("person", "run: touch a");
     assert_eq!(host.transcripts().len(), 1);
@@ -129,7 +129,7 @@ fn the_users_settings_and_arguments_apply_on_the_host() {
         .unwrap();
     host.write("tree/.claude/settings.json", r#"{"permissions": {"defaultMode": "dontAsk"}}"#);
     host.write("tree/show", "echo $A$B");
-    host.write(&format!("dir/{MEMORY}/MEMORY.md"), "The cat is grey.");
+    host.write(&format!("dir/{MEMORY_FOLDER}/MEMORY.md"), "The cat is grey.");
     host.run().exits(0).shows(r#""result":"Done.""#).has_said("result", "ab");
     let request = host.last_request();
     assert_eq!(
@@ -153,7 +153,7 @@ fn without_a_key_the_login_of_the_host_is_used() {
 }
 
 #[test]
-fn a_conversation_with_a_torn_line_goes_to_the_farm_and_back() {
+fn a_conversation_with_a_truncated_line_moves_to_the_farm_and_back() {
     let mut host = Host::new(Mode::Task, &["claude", "-p"]);
     let laptop = host.another_host();
     laptop

@@ -53,7 +53,7 @@ fn a_task_resumes_in_the_same_transcript_on_another_host() {
 }
 
 #[test]
-fn a_chat_asks_and_follows_sub_agents_compact_and_clear() {
+fn a_chat_asks_for_permission_and_tracks_sub_agents_compact_and_clear() {
     let mut host = Host::new(
         Mode::Chat,
         &["codex", NO_SANDBOX, "-a", "untrusted", "run: touch a ;; run: touch b ;; ask: Blue?"],
@@ -98,7 +98,7 @@ fn the_activity_of_a_terminal_is_detected() {
     let mut host = host.moved(Mode::Terminal, Some("run: touch here ;; status: 429 30"));
     assert!(host.run().is_throttled().path("tree/here").exists());
     let mut host = host.moved(Mode::Terminal, None);
-    host.run().shows("429").until("rest", |host| host.activity() == Activity::Idle);
+    host.run().shows("429").until("the agent to be idle", |host| host.activity() == Activity::Idle);
     host.keys("\x1b[200~status: 400\x1b[201~")
         .press("\r", |host| host.activity() != Activity::Idle)
         .fails_with("The stub answers 400.");

@@ -1,4 +1,4 @@
-//! A simulated host for one session: a temporary home directory and work tree, in which a real agent program runs against the model
+//! A simulated host for one session: a temporary home directory and work tree, in which a real coding agent runs against the model
 //! stub. It starts the program and reads its transcripts as the host's agent would. The assertion methods wait until their
 //! condition holds.
 
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::pty::{self, OpenptFlags};
 use stratavore_adapter::{
-    Activity, Mode, Reader, Start, Summary, TranscriptEntry, recognise, remove_run_state,
+    Activity, Mode, Reader, Start, Summary, TranscriptEntry, recognise_kind, remove_run_state,
 };
 use stratavore_stub::{Request, Stub};
 
@@ -40,12 +40,12 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(mode: Mode, command: &[&str]) -> Host {
-        if stratavore_adapter::PROGRAMS.contains(&command[0]) {
+        if stratavore_adapter::KNOWN_PROGRAMS.contains(&command[0]) {
             assert!(stratavore_stub::programs().join(command[0]).exists(), "run deploy/agents.sh first");
         }
         let command: Vec<_> = command.iter().map(ToString::to_string).collect();
         let start = Start {
-            kind: recognise(&command),
+            kind: recognise_kind(&command),
             mode,
             command,
             session: SESSION.into(),
@@ -61,7 +61,7 @@ impl Host {
             fs::create_dir(root.path().join(name)).unwrap();
             root.path().join(name).display().to_string()
         };
-        let own = [
+        let base_env = [
             ("PATH", format!("{}:{}:/usr/bin:/bin", folder("bin"), stratavore_stub::programs().display())),
             ("HOME", folder("home")),
             ("TMPDIR", folder("tmp")),
@@ -70,7 +70,7 @@ impl Host {
             ("OPENAI_API_KEY", KEY.into()),
         ];
         Host {
-            env: own
+            env: base_env
                 .into_iter()
                 .map(|(name, value)| (name.into(), value))
                 .chain(stub.environment())
@@ -104,7 +104,7 @@ impl Host {
             .transcripts()
             .into_iter()
             .map(PathBuf::from)
-            .chain(self.start.kind.agent_files(&self.start.dir))
+            .chain(self.start.kind.files_to_checkpoint(&self.start.dir))
         {
             let text = fs::read_to_string(self.start.dir.join(&file)).unwrap();
             assert!(!text.contains(&KEY[15..]), "the key is in {file:?}");
@@ -166,17 +166,18 @@ impl Host {
         command.env_clear().envs(&self.env).env("TEST_START", serde_json::to_string(&self.start).unwrap());
         command.current_dir(&self.start.tree).stdin(stdin).stderr(stdout.try_clone().unwrap()).stdout(stdout);
         (self.output, self.input) = (Arc::default(), Some(input.into()));
-        let (kept, mut output) = (self.output.clone(), File::from(output));
-        let reading = std::thread::spawn(move || {
-            let mut piece = [0; 1 << 16];
-            while let Ok(length @ 1..) = output.read(&mut piece) {
-                kept.lock().unwrap().extend(&piece[..length]);
-                if piece[..length].windows(4).any(|it| it == b"\x1b[6n") {
+        let (captured, mut output) = (self.output.clone(), File::from(output));
+        let reader_thread = std::thread::spawn(move || {
+            let mut buffer = [0; 1 << 16];
+            while let Ok(length @ 1..) = output.read(&mut buffer) {
+                captured.lock().unwrap().extend(&buffer[..length]);
+                // Answer cursor position queries, as a terminal would.
+                if buffer[..length].windows(4).any(|it| it == b"\x1b[6n") {
                     output.write_all(b"\x1b[1;1R").ok();
                 }
             }
         });
-        self.child = Some((command.spawn().unwrap(), reading));
+        self.child = Some((command.spawn().unwrap(), reader_thread));
         self
     }
 
@@ -192,7 +193,7 @@ impl Host {
         self
     }
 
-    /// Presses the key every second until `done`, because dialogs ignore keys in their first moments.
+    /// Presses the key every second until `done`, because dialogs ignore keys just after they open.
     #[track_caller]
     pub(crate) fn press(&mut self, key: &str, done: impl Fn(&mut Host) -> bool) -> &mut Host {
         let mut last = Instant::now();
@@ -284,7 +285,7 @@ impl Host {
     /// Waits until the program reports the retry that the script step `status: 429 30` causes.
     #[track_caller]
     pub(crate) fn is_throttled(&mut self) -> &mut Host {
-        self.until("a time to go on", |host| {
+        self.until("throttling with a retry time", |host| {
             let Activity::Throttled { until_ms: Some(until) } = host.activity() else { return false };
             let ahead = (UNIX_EPOCH + Duration::from_millis(until)).duration_since(host.last_request().at);
             ahead.is_ok_and(|ahead| (20..120).contains(&ahead.as_secs()))
@@ -293,7 +294,7 @@ impl Host {
 
     #[track_caller]
     pub(crate) fn exits(&mut self, code: i32) -> &mut Host {
-        self.until("the end", |host| host.child.as_ref().unwrap().1.is_finished());
+        self.until("the program to exit", |host| host.child.as_ref().unwrap().1.is_finished());
         assert_eq!(self.child.take().unwrap().0.wait().unwrap().code(), Some(code), "{}", self.output());
         self
     }

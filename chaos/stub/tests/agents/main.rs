@@ -1,4 +1,4 @@
-//! Tests of the adapters with the real agent programs, which deploy/agents.sh installs. A stub stands in for the model provider.
+//! Tests of the adapters with the real coding agents, which deploy/agents.sh installs. A stub stands in for the model provider.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
@@ -10,7 +10,7 @@ mod plain;
 
 use std::process::ExitCode;
 
-/// `run` needs a process of its own, so the tests start this binary again.
+/// `stratavore_adapter::run` needs a process of its own, so the tests start this binary again.
 #[test]
 #[ignore = "not a test: the process inside of a runner"]
 fn runner() {

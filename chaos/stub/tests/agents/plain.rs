@@ -1,4 +1,4 @@
-//! Tests of commands that no adapter knows, of unsupported versions of agent programs, and of the git identity and token in a
+//! Tests of commands that no adapter knows, of unsupported versions of coding agents, and of the git identity and token in a
 //! session.
 
 use stratavore_adapter::{Activity, Home, Kind, Mode};
@@ -33,7 +33,7 @@ fn an_unknown_version_does_not_repeat_the_first_prompt() {
         &format!("dir/projects/a/{SESSION}.jsonl"),
         format!("{{\"type\":\"user\",\"sessionId\":\"{SESSION}\"}}\n"),
     );
-    assert!(!host.run().exits(126).fails_with("cannot go on").output().contains("got"));
+    assert!(!host.run().exits(126).fails_with("cannot be resumed").output().contains("got"));
 }
 
 #[test]

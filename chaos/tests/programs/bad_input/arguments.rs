@@ -25,7 +25,7 @@ fn an_unknown_project_is_not_found_and_says_how_to_make_it() {
 }
 
 #[test]
-fn a_mistyped_command_is_a_usage_error_with_the_right_word() {
+fn a_mistyped_command_is_a_usage_error_with_a_suggestion() {
     let farm = Plan::default().agents(0).start();
     farm.cli(&["runers"]).exits(2).says(&["runners"]);
     farm.cli(&["statsu"]).exits(2).says(&["status"]);
@@ -51,7 +51,7 @@ fn bad_names_are_refused_with_the_rule() {
 }
 
 #[test]
-fn a_project_of_that_name_is_a_conflict() {
+fn a_duplicate_project_name_is_a_conflict() {
     let farm = Plan::default().agents(0).start();
     farm.project("demo");
     farm.cli(&["new", "demo", "--path", "/tmp"]).refused(5, &["demo", "exists"]);
@@ -66,7 +66,7 @@ fn a_missing_program_and_a_missing_directory_are_named_by_the_failed_runner() {
         let failed = farm.await_runner(&text(&runner, "id"), "failed");
         assert_eq!(failed["exit"]["reason"], "program_missing", "{failed}");
         let waited = farm.cli(&["wait", &text(&runner, "id"), "--propagate-exit"]);
-        assert_ne!(waited.code, Some(0), "what never ran did not succeed: {waited}");
+        assert_ne!(waited.code, Some(0), "a runner that never ran must not report success: {waited}");
         let mut flags = vec!["--workdir", "/no/such/directory"];
         flags.extend_from_slice(tty);
         let runner = farm.launch("demo", &flags, &["true"]);
@@ -105,15 +105,15 @@ fn unknown_and_ambiguous_runners_are_told_apart() {
     for command in ["describe", "explain", "attach", "screen", "logs", "kill", "restart", "wait"] {
         farm.cli(&[command, "nosuchrunner"]).refused(3, &["nosuchrunner"]);
     }
-    // 33 runners share at least one first character of 32: one prefix is ambiguous for certain.
+    // An id starts with one of 32 characters, so at least two of 33 runners share their first character.
     farm.cli(&["launch", "demo", "--count", "33", "--detach", "--", "sleep", "100000"]).ok();
     let firsts: Vec<char> = farm.runners().iter().filter_map(|r| r["id"].as_str()?.chars().next()).collect();
-    let twice = firsts
+    let shared = firsts
         .iter()
         .find(|c| firsts.iter().filter(|d| d == c).count() > 1)
         .expect("a shared first character");
-    farm.cli(&["describe", &twice.to_string()])
-        .refused(5, &[&twice.to_string(), "could be", "more characters"]);
+    farm.cli(&["describe", &shared.to_string()])
+        .refused(5, &[&shared.to_string(), "could be", "more characters"]);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn values_out_of_bounds_are_usage_errors() {
 }
 
 #[test]
-fn what_contradicts_itself_is_refused_with_that_reason() {
+fn contradictory_options_are_refused_with_the_reason() {
     let farm = Plan::default().agents(0).start();
     farm.project("demo");
     for policy in ["on-failure", "always"] {
@@ -164,7 +164,7 @@ fn what_contradicts_itself_is_refused_with_that_reason() {
 }
 
 #[test]
-fn a_wrong_context_says_which_and_what_to_do() {
+fn a_bad_context_is_named_with_a_next_step() {
     let farm = Plan::default().agents(0).start();
     run(&mut farm.bare_command(&["--context", "nosuch", "status"])).refused(3, &["nosuch", "context"]);
     run(&mut farm.bare_command(&["--context", "/no/such/file.yaml", "status"]))
@@ -202,7 +202,7 @@ fn an_unreachable_cluster_is_exit_7_and_says_where_it_looked() {
     farm.cli(&["--timeout", "3s", "status"]).refused(7, &[&endpoint]);
     let ran = farm.cli(&["--timeout", "3s", "launch", "demo", "--detach", "--", "true"]);
     assert!(matches!(ran.code, Some(7 | 8)), "{ran}");
-    // A peer that accepts and says nothing is a timeout, not a hang.
+    // A peer that accepts the connection but never answers causes a timeout, not a hang.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let ran = farm.cli(&["--cluster", &address, "--timeout", "3s", "status"]);

@@ -75,7 +75,7 @@ fn a_runner_that_fits_nowhere_says_what_is_missing() {
         arguments.extend_from_slice(flags);
         arguments.extend(["--", "true"]);
         farm.cli(&arguments).refused(6, &[]);
-        // What waits can be killed without ever having run.
+        // A pending runner can be killed without ever having run.
         farm.cli(&["kill", &runner]).ok();
         assert_eq!(farm.runner(&runner)["state"], "terminated");
     }
@@ -121,7 +121,7 @@ fn a_label_set_later_lets_a_waiting_runner_start() {
     farm.cli(&["hosts", "label", "host-0", "gpu-"]).ok();
     let host = &farm.cli(&["hosts", "-o", "json"]).ok().items("HostList")[0];
     assert!(host["labels"]["gpu"].is_null(), "{host}");
-    assert_eq!(farm.runner(&waiting)["state"], "running", "a label taken away stops nothing");
+    assert_eq!(farm.runner(&waiting)["state"], "running", "removing a label must not stop a runner");
 }
 
 #[test]
@@ -136,13 +136,13 @@ fn quota_holds_under_a_burst() {
             });
         }
     });
-    let mut worst = 0;
+    let mut peak = 0;
     eventually("all twenty to have run", SOON + Duration::from_secs(60), || {
         let runners = farm.runners();
         let live = |s: &str| matches!(s, "starting" | "running" | "stopping");
-        worst = worst.max(runners.iter().filter(|r| r["state"].as_str().is_some_and(live)).count());
+        peak = peak.max(runners.iter().filter(|r| r["state"].as_str().is_some_and(live)).count());
         let ended = runners.iter().filter(|r| r["state"] == "terminated").count();
         if ended == 20 { Ok(()) } else { Err(format!("{ended} of {}", runners.len())) }
     });
-    assert!(worst <= 3, "{worst} runners were live at once over a quota of 3");
+    assert!(peak <= 3, "{peak} runners were live at once over a quota of 3");
 }

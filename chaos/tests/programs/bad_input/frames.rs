@@ -41,7 +41,7 @@ fn farm() -> LocalFarm {
     farm
 }
 
-/// A TLS client hello that says it is longer than it is.
+/// A truncated TLS client hello: its length fields claim more bytes than follow.
 fn cut_hello() -> Vec<u8> {
     let mut hello = vec![0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
     hello.extend([7; 40]);
@@ -49,7 +49,7 @@ fn cut_hello() -> Vec<u8> {
 }
 
 #[test]
-fn plain_bytes_on_every_tcp_port_are_turned_away() {
+fn plain_bytes_on_every_tcp_port_are_rejected() {
     let mut farm = farm();
     let ports = farm.ports();
     let noise: Vec<u8> = (0..100_000u32).map(|i| i.wrapping_mul(2_654_435_761).to_be_bytes()[0]).collect();
@@ -66,20 +66,20 @@ fn plain_bytes_on_every_tcp_port_are_turned_away() {
         set.join_all().await
     });
     for (port, length, fate) in fates {
-        assert!(fate.is_over(), "a peer without TLS ({length} bytes) is kept on port {port}");
+        assert!(fate.is_over(), "a peer without TLS ({length} bytes) stays connected on port {port}");
     }
     assert_still_serves(&mut farm);
 }
 
 #[test]
-fn broken_http2_inside_proper_tls_is_turned_away() {
+fn broken_http2_inside_valid_tls_is_rejected() {
     let mut farm = farm();
     let admin = api::credentials(&farm.admin_context()).unwrap();
     let config = tls::grpc_client(&admin).unwrap();
     let preface = |more: &[u8]| [HTTP2, &[0, 0, 0, 4, 0, 0, 0, 0, 0], more].concat();
     let hostile = [
         b"no http2 at all".to_vec(),
-        // A frame of 16 MiB, far above what was agreed.
+        // A frame of 16 MiB, far above the negotiated maximum.
         preface(&[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]),
         // HEADERS with undecodable content.
         preface(&[0, 0, 5, 1, 4, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0xff]),
@@ -100,17 +100,17 @@ fn broken_http2_inside_proper_tls_is_turned_away() {
 }
 
 #[test]
-fn truncated_oversized_and_senseless_messages_are_typed_refusals() {
+fn truncated_oversized_and_malformed_messages_get_grpc_error_codes() {
     let mut farm = farm();
     let context = farm.admin_context();
     let launch = "/stratavore.v1.RunnerService/LaunchRunners";
-    let proper = v1::LaunchRunnersRequest {
+    let valid = v1::LaunchRunnersRequest {
         request_id: uuid::Uuid::now_v7().to_string(),
         project: "demo".to_owned(),
         count: 1,
         ..Default::default()
     };
-    let encoded = proper.encode_to_vec();
+    let encoded = valid.encode_to_vec();
     let runtime = api::runtime();
     let call = |path: &'static str, body: Vec<u8>| {
         runtime.block_on(async {
@@ -118,8 +118,8 @@ fn truncated_oversized_and_senseless_messages_are_typed_refusals() {
             api::call(channel, path, Bytes::from(body)).await
         })
     };
-    let cut = call(launch, encoded[..encoded.len() - 3].to_vec()).unwrap_err();
-    assert!(matches!(cut.code(), Code::Internal | Code::InvalidArgument), "{cut:?}");
+    let truncated = call(launch, encoded[..encoded.len() - 3].to_vec()).unwrap_err();
+    assert!(matches!(truncated.code(), Code::Internal | Code::InvalidArgument), "{truncated:?}");
     let noise = call(launch, vec![0xff; 300]).unwrap_err();
     assert!(matches!(noise.code(), Code::Internal | Code::InvalidArgument), "{noise:?}");
     let oversized = v1::CreateProjectRequest { path: "x".repeat(OVERSIZED_BYTES), ..Default::default() };
@@ -135,9 +135,9 @@ fn truncated_oversized_and_senseless_messages_are_typed_refusals() {
     assert_eq!(empty.code(), Code::InvalidArgument, "{empty:?}");
     let unknown = call("/stratavore.v1.RunnerService/NoSuchMethod", Vec::new()).unwrap_err();
     assert_eq!(unknown.code(), Code::Unimplemented, "{unknown:?}");
-    let foreign = v1::LaunchRunnersRequest { request_id: "not-a-uuid".to_owned(), ..proper };
-    let foreign = call(launch, foreign.encode_to_vec()).unwrap_err();
-    assert_eq!(foreign.code(), Code::InvalidArgument, "{foreign:?}");
+    let bad_id = v1::LaunchRunnersRequest { request_id: "not-a-uuid".to_owned(), ..valid };
+    let bad_id = call(launch, bad_id.encode_to_vec()).unwrap_err();
+    assert_eq!(bad_id.code(), Code::InvalidArgument, "{bad_id:?}");
     assert!(farm.runners().is_empty(), "a refused message started something");
     assert_still_serves(&mut farm);
 }
@@ -161,7 +161,7 @@ fn identities_work_only_on_the_ports_they_are_for() {
 }
 
 #[test]
-fn hostile_frames_of_a_proper_host_cost_only_its_own_connection() {
+fn bad_frames_from_a_joined_host_close_only_its_own_connection() {
     let mut farm = farm();
     // A host that joined but whose agent never runs: its certificate is valid, its messages are not.
     let data = farm.path("hostile");
@@ -221,16 +221,16 @@ fn a_huge_request_on_the_metrics_port_changes_nothing() {
     let mut request = b"GET /metrics HTTP/1.1\r\nX: ".to_vec();
     request.resize(4 * 1024 * 1024, b'x');
     let fate = api::runtime().block_on(wire::plain(farm.ports().metrics, &request));
-    assert!(fate.is_over(), "four MiB of header are waited for");
+    assert!(fate.is_over(), "the connection stays open after a 4 MiB header");
     assert_still_serves(&mut farm);
 }
 
 /// Every unix socket of the farm: the agent's and the shims'.
 fn sockets(farm: &LocalFarm) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let places =
-        [farm.path("run"), farm.path("tmp"), PathBuf::from("/run/stratavore"), farm.root().to_path_buf()];
-    for place in places {
+    // The agent's socket directory can be outside the farm, next to those of other agents on this machine.
+    let socket_dir = std::fs::read_to_string(farm.agents[0].data.join("sockets")).unwrap();
+    for place in [PathBuf::from(socket_dir.trim_end()), farm.root().to_path_buf()] {
         walk(&place, 4, &mut found);
     }
     found.sort();
@@ -261,11 +261,11 @@ fn noise_on_the_sockets_of_agent_and_shims_hurts_no_runner() {
         for noise in
             [&[0xff; 64][..], &[0, 0, 0, 5, 1], &[0x7f, 0xff, 0xff, 0xff, 9], b"GET / HTTP/1.1\r\n\r\n", &[]]
         {
-            // Somebody else's stale socket may lie in the shared directory.
+            // A socket may be left from a process that has ended.
             let Ok(mut stream) = UnixStream::connect(socket) else { continue };
             stream.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
             stream.write_all(noise).ok();
-            // The test does not care what it answers or whether it disconnects.
+            // The test does not care what the peer answers or whether it disconnects.
             std::io::copy(&mut Read::take(&mut stream, 1024), &mut std::io::sink()).ok();
         }
     }
@@ -276,7 +276,7 @@ fn noise_on_the_sockets_of_agent_and_shims_hurts_no_runner() {
 }
 
 #[test]
-fn a_thousand_silent_connections_do_not_keep_a_person_out() {
+fn a_thousand_idle_connections_do_not_lock_out_a_client() {
     let mut farm = Plan::default().start();
     farm.project("demo");
     let silent: Vec<_> = (0..1000)

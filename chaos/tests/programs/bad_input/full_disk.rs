@@ -19,7 +19,7 @@ const FATAL: i32 = 12;
 /// The number of large launches by which the disk must have filled up.
 const ATTEMPTS: usize = 4000;
 
-/// A small disk at a place outside every farm, so that it can be mounted before the farm exists.
+/// A small disk outside any farm's directory, so that it can be mounted before the farm exists.
 struct Disk {
     mounted: Option<Tmpfs>,
     directory: tempfile::TempDir,
@@ -87,11 +87,11 @@ fn launches_on_a_full_agent_say_so_and_start_when_there_is_room() {
     // A full disk does not prevent stopping a runner.
     farm.cli(&["kill", &before]).ok();
     // And a restarted agent on a full disk still knows its runners.
-    let still = (shown["state"] == "running").then(|| farm.pid_of(&stuck));
+    let running_pid = (shown["state"] == "running").then(|| farm.pid_of(&stuck));
     farm.kill_agent(0);
     disk.disk().free();
     farm.start_agent(0);
-    if let Some(pid) = still {
+    if let Some(pid) = running_pid {
         assert_eq!(farm.pid_of(&stuck), pid);
     }
     farm.running("demo", &[], &["sleep", "100000"]);
@@ -102,7 +102,7 @@ fn a_full_disk_under_the_node_loses_nothing_acknowledged() {
     let Some(disk) = Disk::new(NODE_DISK_MIB) else { return };
     let mut farm = Plan::default().agents(0).node_data(&disk.path()).start();
     farm.cli(&["new", "demo", "--path", "/tmp", "--max-runners", "1"]).ok();
-    // The administrator's key must stay readable: it lies on the full disk too, but needs no room.
+    // The administrator's key must stay readable: it is on the full disk too, but reading needs no space.
     let mut acknowledged = vec![text(&farm.launch("demo", &[], &["true"]), "id")];
     disk.disk().fill();
     let large = "x".repeat(LARGE_ARGUMENT_BYTES);
@@ -117,16 +117,16 @@ fn a_full_disk_under_the_node_loses_nothing_acknowledged() {
             break;
         }
     }
-    let refusal = refusal.expect("a full disk never showed");
+    let refusal = refusal.expect("no launch failed on the full disk");
     assert!(matches!(refusal.code, Some(1 | 6 | 7 | 8)), "{refusal}");
     let code = refusal.code.unwrap_or(1);
     refusal.refused(code, &[]);
-    let said = || {
+    let logged_full_disk = || {
         let log = farm.nodes[0].process.as_ref().map(Spawned::log).unwrap_or_default().to_lowercase();
         log.contains("no space") || log.contains("disk is full") || log.contains("disk full")
     };
-    eventually_true("the node to say that the disk is full", SOON, said);
-    // Still full: the node has ended by itself, and says why.
+    eventually_true("the node to say that the disk is full", SOON, logged_full_disk);
+    // While the disk is still full, the node exits by itself and logs why.
     let status = farm.nodes[0].process.as_mut().expect("a node").wait();
     assert_eq!(status.code(), Some(FATAL), "the node ended with {status}");
     let log = farm.nodes[0].process.as_ref().map(Spawned::log).unwrap_or_default();
@@ -160,7 +160,7 @@ fn a_node_on_a_full_disk_refuses_to_start_and_says_why() {
     let mut command = farm.command(&farm.binaries().node());
     command.arg("run").arg("--data-dir").arg(farm.node_data());
     let mut node = Spawned::start("node", &mut command, &farm.path("logs/full.log"));
-    // It may come up on its reserve or refuse; it may not be silent about the disk when it refuses.
+    // The node may start by using its reserve file, or refuse to start. If it refuses, it must mention the disk.
     eventually_true("the node to serve or to refuse", SOON, || {
         node.ended().is_some()
             || stratavore_chaos::http::get(farm.ports().metrics, "/readyz").is_ok_and(|(c, _)| c == 200)

@@ -11,7 +11,7 @@ fn a_node_that_answers_at_another_ones_address_is_refused_and_named() {
     let (one, two) = (farm.node_id(1), farm.node_id(2));
     farm.kill_node_at(1);
     farm.kill_node_at(2);
-    // The third comes back where the second was.
+    // Restart the third node at the second node's address.
     let address = format!("127.0.0.1:{}", farm.nodes[1].ports.raft);
     farm.spawn_node_with(2, &farm.nodes[1].ports.flags());
     let refusal =
@@ -39,7 +39,7 @@ fn p21_joining_with_loopback_is_refused_while_a_member_is_remote() {
     let remote = std::mem::replace(&mut farm.nodes[at].address, [127, 0, 0, 1].into());
     let refused = farm.try_join_node(at, &token).refused(2, &["only its own machine reaches", "--advertise"]);
     assert!(!farm.nodes[at].data.join("node.json").exists(), "{refused}");
-    // The token was not spent on it.
+    // The refused join did not use up the token.
     farm.nodes[at].address = remote;
     farm.try_join_node(at, &token).ok();
     farm.start_node_at(at);

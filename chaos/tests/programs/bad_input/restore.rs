@@ -25,7 +25,7 @@ fn restore(farm: &LocalFarm, file: &Path, data: &Path, more: &[&str]) -> Ran {
     run(command.args(more))
 }
 
-/// CRC-32 as in zip files: what a backup's frames are checked with.
+/// CRC-32 as in zip files, which is the checksum of a backup's frames.
 fn crc32(bytes: &[u8]) -> u32 {
     let fold = |crc: u32, byte: &u8| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0xedb8_8320 & 0_u32.wrapping_sub(crc & 1)))
@@ -38,8 +38,8 @@ fn of_a_newer_version(backup: &[u8]) -> Vec<u8> {
     let head = backup.iter().position(|byte| *byte == b'\n').expect("a magic line") + 1;
     let length = u32::from_le_bytes(backup[head..head + 4].try_into().expect("four bytes")) as usize;
     let (body, mut newer) = (head + 8..head + 8 + length, backup.to_vec());
-    // Field 7, the version, before field 8, the node.
-    let is_version = |two: &[u8]| two[0] == 0x38 && two[2] == 0x40;
+    // Find protobuf field 7 (the version), which is followed by field 8 (the node).
+    let is_version = |bytes: &[u8]| bytes[0] == 0x38 && bytes[2] == 0x40;
     let at = backup[body.clone()].windows(3).position(is_version).expect("a version") + body.start;
     newer[at + 1] = 99;
     let crc = crc32(&newer[body]).to_le_bytes();
@@ -48,24 +48,24 @@ fn of_a_newer_version(backup: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_damaged_backup_is_named_and_nothing_is_made_of_it() {
+fn a_damaged_backup_is_named_and_nothing_is_restored() {
     let farm = farm_with_backup();
     let whole = fs::read(farm.path("backup")).unwrap();
     let (file, target) = (farm.path("broken"), farm.path("target"));
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 4;
     for (bytes, word) in [
-        (&whole[..whole.len() - 7], "ends in the middle"),
-        (&whole[..whole.len() / 3], "ends in the middle"),
+        (&whole[..whole.len() - 7], "is truncated"),
+        (&whole[..whole.len() / 3], "is truncated"),
         (&flipped, "checksum"),
-        (b"something else\n".as_slice(), "does not begin as a backup does"),
+        (b"something else\n".as_slice(), "does not start like a backup file"),
         (b"".as_slice(), "broken"),
     ] {
         fs::write(&file, bytes).unwrap();
         restore(&farm, &file, &target, &[]).refused(CORRUPT, &["broken", word, "another copy"]);
         assert!(
             !target.join("node.json").exists() && !target.join("state").exists(),
-            "{word}: something is left"
+            "{word}: the failed restore left files behind"
         );
     }
     restore(&farm, &farm.path("none"), &target, &[]).refused(2, &["none", "no such file"]);
@@ -75,7 +75,7 @@ fn a_damaged_backup_is_named_and_nothing_is_made_of_it() {
 }
 
 #[test]
-fn a_directory_that_holds_something_is_never_restored_into() {
+fn a_directory_with_node_data_is_never_restored_into() {
     let mut farm = farm_with_backup();
     let backup = farm.path("backup");
     let other = Plan::default().agents(0).start();

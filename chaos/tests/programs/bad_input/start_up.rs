@@ -77,7 +77,7 @@ fn a_taken_port_is_named_with_its_flag() {
 }
 
 #[test]
-fn a_directory_that_was_never_initialised_says_init() {
+fn the_error_for_an_uninitialised_directory_suggests_init_or_join() {
     let farm = LocalFarm::empty();
     let ran = farm.run_node_to_end(&[]);
     assert!(ran.code.is_some_and(|c| c != 0), "{ran}");
@@ -104,7 +104,7 @@ fn init_and_join_refuse_a_directory_that_is_in_use_and_change_nothing() {
     let token = farm.token("host", &[]);
     let ran = farm.try_join("other", &farm.agents[0].data, &token, &[]);
     ran.exits(5).says(&["already"]);
-    // The token was not spent on it.
+    // The refused join did not use up the token.
     farm.try_join("other", &farm.path("a9"), &token, &[]).ok();
 }
 
@@ -141,8 +141,8 @@ fn an_agent_without_a_node_waits_and_says_so() {
     farm.spawn_agent(0);
     let port = farm.ports().quic.to_string();
     let agent = farm.agents[0].process.as_mut().unwrap();
-    eventually_true("a word about the missing node", SOON, || agent.log().contains(&port));
-    assert!(agent.ended().is_none(), "an agent must outlast its nodes:\n{}", agent.log());
+    eventually_true("a log message about the unreachable node", SOON, || agent.log().contains(&port));
+    assert!(agent.ended().is_none(), "an agent must keep running without a node:\n{}", agent.log());
     farm.start_node();
     farm.await_host("host-0", "ready");
 }

@@ -9,7 +9,7 @@ use stratavore_chaos::ran::run;
 
 /// Enough projects that a byte in the middle of the log file belongs to a record.
 const PROJECTS: usize = 24;
-/// Exit code of a node whose log ends below what it once acknowledged.
+/// Exit code of a node whose log is missing entries that it had acknowledged.
 const BELOW_MARK: i32 = 11;
 /// Exit code of a node whose data is damaged.
 const CORRUPT: i32 = 10;
@@ -46,7 +46,7 @@ fn used(file: &Path) -> usize {
 }
 
 #[test]
-fn a_flipped_bit_in_the_log_stops_the_start_and_names_file_and_way_out() {
+fn a_flipped_bit_in_the_log_prevents_start_up_and_the_error_names_file_and_fix() {
     let mut farm = farm_with_work();
     farm.kill_node();
     let intact = farm.path("intact");
@@ -76,24 +76,24 @@ fn with_state_behind_log(more: usize) -> LocalFarm {
         farm.project(&format!("late{number}"));
     }
     assert!(farm.nodes[0].process.as_mut().expect("a node").stop().success());
-    fs::remove_dir_all(farm.node_data().join("state")).expect("take the state away");
+    fs::remove_dir_all(farm.node_data().join("state")).expect("remove the state directory");
     copy(&farm, &farm.path("old-state"), &farm.node_data().join("state"));
     farm
 }
 
 #[test]
-fn a_state_that_fell_back_is_brought_forward_from_the_log() {
+fn an_outdated_state_catches_up_from_the_log() {
     let mut farm = with_state_behind_log(20);
     farm.start_node();
     assert_eq!(projects(&farm), PROJECTS + 20);
 }
 
 #[test]
-fn a_cut_tail_is_noticed_and_recover_raises_the_incarnation() {
+fn a_truncated_log_is_detected_and_recover_raises_the_incarnation() {
     let mut farm = with_state_behind_log(20);
     let wal = wal(&farm);
     let length = used(&wal);
-    assert!(length > 2000, "no tail to cut: {} holds {length} bytes", wal.display());
+    assert!(length > 2000, "the log is too short to truncate: {} holds {length} bytes", wal.display());
     fs::File::options().write(true).open(&wal).unwrap().set_len(length as u64 - 600).unwrap();
     let ran = farm.run_node_to_end(&[]).exits(BELOW_MARK);
     ran.says(&["recover --accept-loss"]);
@@ -110,7 +110,7 @@ fn a_cut_tail_is_noticed_and_recover_raises_the_incarnation() {
     assert!((PROJECTS..PROJECTS + 20).contains(&left), "{left} projects are left");
     farm.project("after");
     let events = farm.events();
-    assert!(events.iter().any(|e| e["type"] == "cluster.recovered"), "no event tells of the recovery");
+    assert!(events.iter().any(|e| e["type"] == "cluster.recovered"), "no event records the recovery");
     assert!(
         text(events.last().unwrap(), "id").starts_with("2."),
         "event ids do not carry the new incarnation"

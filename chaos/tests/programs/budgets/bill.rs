@@ -7,7 +7,7 @@ use stratavore_chaos::spending::sum;
 use super::{farm, run, set_budget};
 
 #[test]
-fn a_new_price_list_changes_no_old_charge_and_a_subscription_stands_apart() {
+fn a_new_price_list_changes_no_old_charge_and_subscription_usage_is_listed_separately() {
     let farm = farm(Plan::default(), 1);
     farm.put("go", "");
     set_budget(&farm, 5, "--usd");
@@ -25,7 +25,7 @@ fn a_new_price_list_changes_no_old_charge_and_a_subscription_stands_apart() {
         std::fs::write(farm.work().join("prices"), bytes).unwrap();
         run(&farm, "prices set prices").ok();
     }
-    let each = farm.served() / 3;
+    let per_session = farm.served() / 3;
     set_budget(&farm, 0, "--usd").says(&["spent already"]);
     farm.light(1, 1, &["-e", "ANTHROPIC_API_KEY=", "-e", "CLAUDE_CODE_OAUTH_TOKEN=sk-ant-oat01-made-up"]);
     farm.await_sessions(4, "resting");
@@ -37,11 +37,11 @@ fn a_new_price_list_changes_no_old_charge_and_a_subscription_stands_apart() {
     assert_eq!(
         lines,
         [
-            json!(["api", "admin", "host-0", 32 * each, each]),
-            json!(["subscription", "admin", "host-0", 400 * each, 0])
+            json!(["api", "admin", "host-0", 32 * per_session, per_session]),
+            json!(["subscription", "admin", "host-0", 400 * per_session, 0])
         ]
     );
-    assert_eq!(sum(&run(&farm, "budget -o json").items("BudgetList"), "spent"), 32 * each);
+    assert_eq!(sum(&run(&farm, "budget -o json").items("BudgetList"), "spent"), 32 * per_session);
     let csv =
         run(&farm, "tokens --by model --since 2d -o csv").ok().says(&["lack of a price", "light"]).stdout;
     assert!(csv.starts_with("model,billing,requests,") && csv.contains("\n\"light\",api,3,"), "{csv}");
@@ -52,7 +52,7 @@ fn a_new_price_list_changes_no_old_charge_and_a_subscription_stands_apart() {
 }
 
 #[test]
-fn what_cannot_be_a_budget_or_a_price_list_is_refused_with_its_cause() {
+fn invalid_budgets_and_price_lists_are_refused_with_the_cause() {
     let farm = farm(Plan::default(), 0);
     for (line, code, words) in [
         ("budget set daily -5", 2, "below zero"),

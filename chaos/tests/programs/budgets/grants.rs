@@ -11,7 +11,7 @@ use stratavore_stub::Request;
 use super::{events, farm, run, set_budget};
 
 #[test]
-fn a_budget_that_ends_in_mid_turn_parks_until_it_is_raised_or_stops_or_warns() {
+fn a_budget_exhausted_mid_turn_parks_until_it_is_raised_or_stops_or_warns() {
     let farm = farm(Plan::default(), 1);
     set_budget(&farm, 10_000_000, "--scope project:web");
     let name = farm.chat(&[]);
@@ -26,7 +26,7 @@ fn a_budget_that_ends_in_mid_turn_parks_until_it_is_raised_or_stops_or_warns() {
         ["budget.warned", "budget.exhausted", "session.parked"].map(|kind| events(&farm, kind)),
         [1; 3]
     );
-    // Until the program has been pinged.
+    // Long enough for the proxy to send the waiting coding agent a keep-alive ping, which it does every 10 s.
     stratavore_chaos::survival::lasts(std::time::Instant::now(), std::time::Duration::from_secs(11));
     set_budget(&farm, farm.served() * 7 / 4, "--scope project:web --action stop");
     assert_eq!(farm.await_turn(&name, 2)["last_sentence"], "finished");
@@ -50,7 +50,7 @@ fn codex_is_counted_and_understands_the_refusal() {
     farm.await_session("web-1", "refused", |session| session["detail"].to_string().contains("user:admin"));
     run(&farm, "budget remove --scope user:admin").ok();
     farm.say("web-1", "say: free");
-    farm.await_session("web-1", "through", |session| session["last_sentence"] == "free");
+    farm.await_session("web-1", "done with its turn", |session| session["last_sentence"] == "free");
     assert_eq!(farm.exact_bill("model")[0]["estimated_tokens"], 0);
 }
 
@@ -60,7 +60,7 @@ fn s10_sessions_that_race_to_a_budget_through_a_partition_overrun_it_by_one_answ
         return eprintln!("not tested: cutting networks needs root");
     }
     let (farm, count, real) = (farm(Plan::default().networked(), 2), 20, either(1, 5));
-    // Some five requests each: those of the stand-ins are about as large as Claude Code's.
+    // About five requests per session. The requests of `light-agent.sh` are padded to roughly the size of Claude Code's.
     let budget = count as u64 * 80_000;
     set_budget(&farm, budget, "");
     let task = format!("run: until [ -e ~/go ]; do sleep 0.2; done{}", " ;; run: true".repeat(200));
@@ -84,21 +84,21 @@ fn s10_sessions_that_race_to_a_budget_through_a_partition_overrun_it_by_one_answ
 
     farm.cut_host(0);
     std::fs::write(farm.disk(0).join("home/go"), "").unwrap();
-    // The host that is cut off spends from its grants, and the other one joins in.
+    // The host that is cut off spends from its grants, then the other host starts spending too.
     farm.await_requests(count + 1);
     farm.put("go", "");
     farm.await_sessions(count / 2, "parked");
     assert!(sum(&run(&farm, "budget -o json").items("BudgetList"), "granted") > 0);
     farm.heal_host(0);
     for number in 1..=count {
-        farm.await_session(&format!("web-{number}"), "parked for good", |it| {
+        farm.await_session(&format!("web-{number}"), "parked by the exhausted budget", |it| {
             it["detail"].to_string().contains("does not cover")
         });
     }
     farm.exact_bill("host");
     let requests = farm.stub.requests();
     let largest = |tokens: fn(&Request) -> u64| requests.iter().map(tokens).max().unwrap();
-    // A request that waits is a little longer than its session's last.
+    // A parked request is a little larger than its session's previous one, hence the factor 2.
     let bound =
         budget - 2 * largest(|it| it.input_tokens)..=budget + count as u64 * largest(|it| it.output_tokens);
     println!("{} requests have spent {} of {budget}", requests.len(), farm.served());
@@ -108,7 +108,7 @@ fn s10_sessions_that_race_to_a_budget_through_a_partition_overrun_it_by_one_answ
 }
 
 #[test]
-fn a_session_that_has_spent_its_dollars_goes_on_by_itself_the_next_day() {
+fn a_session_parked_by_a_daily_dollar_budget_resumes_the_next_day() {
     let mut farm = farm(Plan::default(), 1);
     farm.laptop("echo '{date: 2027-01-01, models: {light: {input: 10000, output: 10000}}}' >prices");
     run(&farm, "prices set prices").ok();

@@ -12,14 +12,14 @@ use stratavore_stub::Fault;
 use super::{farm, run};
 
 #[test]
-fn sessions_that_are_throttled_at_once_ask_nothing_early_and_lose_no_turn() {
+fn sessions_throttled_together_do_not_retry_early_and_lose_no_turn() {
     let (farm, (real, light)) = (farm(Plan::default(), 2), either((1, 7_usize), (10, 90)));
     let names: Vec<_> = (0..real).map(|_| farm.chat(&[])).collect();
     // In groups, and polling rarely: ninety that start and poll concurrently would saturate a small machine.
-    for begun in (0..light).step_by(15) {
-        farm.light((light - begun).min(15), 1, &["-e", either("LOOK=0.3", "LOOK=5")]);
+    for started in (0..light).step_by(15) {
+        farm.light((light - started).min(15), 1, &["-e", either("LOOK=0.3", "LOOK=5")]);
     }
-    // The long one is more than Claude Code would wait by itself.
+    // The 90 s of the long test run are more than Claude Code would wait by itself.
     farm.stub.set_fault(Some(Fault::LimitFor(Duration::from_secs(either(15, 90)))));
     farm.put("go", "");
     names.iter().for_each(|name| farm.say(name, "say: in time"));
@@ -32,14 +32,14 @@ fn sessions_that_are_throttled_at_once_ask_nothing_early_and_lose_no_turn() {
     }
     let (refused, served): (Vec<_>, Vec<_>) =
         farm.stub.requests().into_iter().partition(|request| request.input_tokens == 0);
-    let told: BTreeSet<_> = refused.iter().map(|request| &request.body).collect();
-    assert!(!told.is_empty());
-    assert_eq!((refused.len(), served.len()), (told.len(), real + light));
+    let distinct_refused: BTreeSet<_> = refused.iter().map(|request| &request.body).collect();
+    assert!(!distinct_refused.is_empty());
+    assert_eq!((refused.len(), served.len()), (distinct_refused.len(), real + light));
     farm.exact_bill("account");
 }
 
 #[test]
-fn a_limit_binds_its_account_on_every_host_and_no_other_of_the_pool() {
+fn a_rate_limit_applies_to_its_account_on_every_host_but_not_to_the_rest_of_the_pool() {
     let farm = farm(Plan::default(), 2);
     let accounts = || run(&farm, "limits -o json").items("AccountList");
     run(&farm, "secrets remove ANTHROPIC_API_KEY").ok();
@@ -47,7 +47,7 @@ fn a_limit_binds_its_account_on_every_host_and_no_other_of_the_pool() {
     farm.stub.set_fault(Some(Fault::LimitFor(Duration::from_secs(3000))));
     farm.put("go", "");
     farm.light(1, 1, &["--host", "host-0"]);
-    eventually_true("the cluster to know", TIMEOUT, || {
+    eventually_true("the cluster to learn of the rate limit", TIMEOUT, || {
         accounts()[0]["limits"][0]["throttled_until"].is_string()
     });
     farm.stub.set_fault(None);

@@ -21,7 +21,7 @@ fn run(farm: &SessionFarm, line: &str) -> Ran {
     farm.cli(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// A budget whose period does not end during a test.
+/// Sets a daily budget, in a time zone where the day does not end during the test.
 fn set_budget(farm: &SessionFarm, amount: u64, more: &str) -> Ran {
     let hour = jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::UTC).hour();
     let zone = if (4..20).contains(&hour) { "UTC" } else { "Etc/GMT+12" };

@@ -20,19 +20,19 @@ fn s9_the_bill_equals_the_providers_count_whatever_breaks_or_dies() {
         farm.stub.set_fault(Some(Fault::Break));
         assert_eq!(farm.turn(&name, "say: after a break")["last_sentence"], "after a break");
         for with_parent in [false, true] {
-            let (asked, words) = (farm.stub.requests().len(), format!("{round} {with_parent}"));
+            let (before, words) = (farm.stub.requests().len(), format!("{round} {with_parent}"));
             farm.stub.set_fault(Some(Fault::Stall));
             farm.say(&name, &format!("say: {words}"));
-            farm.await_requests(asked + 1);
+            farm.await_requests(before + 1);
             let (leader, parents) =
                 (farm.leader(), if with_parent { farm.proxies(false) } else { Vec::new() });
             for pid in [vec![farm.agent_pid(0)], parents, farm.proxies(true)].concat() {
                 signal(pid, Signal::KILL);
             }
-            farm.await_requests(asked + 2);
+            farm.await_requests(before + 2);
             farm.stub.set_fault(None);
             farm.kill_node_at(leader);
-            farm.await_session(&name, "through", |it| it["last_sentence"] == words && it["state"] == "idle");
+            farm.await_session(&name, "done", |it| it["last_sentence"] == words && it["state"] == "idle");
             farm.start_node_at(leader);
         }
     }
@@ -44,9 +44,12 @@ fn s9_the_bill_equals_the_providers_count_whatever_breaks_or_dies() {
     farm.await_sessions(1, "idle");
     farm.rest(&name);
     let (bill, requests) = (farm.exact_bill("project"), farm.stub.requests());
-    let cut =
+    let cut_off_tokens =
         requests.iter().filter(|request| request.output_tokens == 0).map(|request| request.input_tokens);
-    assert_eq!((sum(&bill, "requests"), sum(&bill, "estimated_tokens")), (requests.len() as u64, cut.sum()));
+    assert_eq!(
+        (sum(&bill, "requests"), sum(&bill, "estimated_tokens")),
+        (requests.len() as u64, cut_off_tokens.sum())
+    );
     let metric = "stratavore_tokens_used_total{name=\"web\",scope=\"project\"}";
     assert_eq!(farm.metric(farm.leader(), metric), Ok(farm.served() as f64));
 }
@@ -84,14 +87,14 @@ fn no_runner_and_no_file_of_the_host_has_the_key_and_a_revoked_one_ends_only_the
 }
 
 #[test]
-fn a_strange_answer_ends_at_most_the_turn_and_the_session_goes_on() {
+fn an_unexpected_response_fails_at_most_the_turn_and_the_session_continues() {
     let farm = farm(Plan::default(), 1);
     let name = farm.chat(&[]);
     let turn = |fault: Option<Fault>, words: &str| {
         farm.stub.set_fault(fault);
         farm.say(&name, &format!("say: {words}"));
     };
-    let is_through = |words: &str| {
+    let await_reply = |words: &str| {
         farm.await_session(&name, words, |it| it["last_sentence"] == words && it["state"] == "idle");
     };
     for (status, header, words) in
@@ -101,16 +104,16 @@ fn a_strange_answer_ends_at_most_the_turn_and_the_session_goes_on() {
         farm.await_session(&name, words, |it| it["state"] == "failed" && text(it, "detail").contains(words));
     }
     let paths: Vec<_> = farm.stub.requests().into_iter().map(|request| request.path).collect();
-    // Claude Code tries each once more.
+    // Claude Code retries each request once.
     assert!(paths.len() <= 4 && paths.iter().all(|path| path.starts_with("/v1/messages")), "{paths:?}");
     turn(Some(Fault::Replace("\"usage\":{", "\"novel\":[1],\"usage\":{\"credits\":7,")), "other fields");
-    is_through("other fields");
+    await_reply("other fields");
     assert_eq!(sum(&farm.exact_bill("project"), "estimated_tokens"), 0);
 
     turn(Some(Fault::Replace("\"usage\"", "\"credits\"")), "no usage");
-    is_through("no usage");
+    await_reply("no usage");
     turn(None, "still here");
-    is_through("still here");
+    await_reply("still here");
     assert!(sum(&run(&farm, "tokens -o json").items("UsageList"), "estimated_tokens") > 0);
 }
 
@@ -134,23 +137,23 @@ fn the_proxy_serves_without_agent_and_nodes_changes_with_an_upgrade_and_ends_wit
     farm.kill_node();
     let (parent, crashed) = (farm.proxies(false), farm.proxies(true)[0]);
     signal(crashed, Signal::KILL);
-    eventually_true("its end", TIMEOUT, || !is_alive(crashed));
+    eventually_true("the killed proxy to exit", TIMEOUT, || !is_alive(crashed));
     farm.stub.set_fault(Some(Fault::Stall));
     farm.put("go-1", "");
     farm.await_requests(1);
 
     let _agent = Spawned::start("agent", &mut second, &farm.path("logs/new.log"));
-    eventually_true("two to serve", TIMEOUT, || farm.proxies(true).len() == 2);
+    eventually_true("the old and new proxies to serve", TIMEOUT, || farm.proxies(true).len() == 2);
     farm.stub.set_fault(None);
-    eventually_true("the old one to end", TIMEOUT, || farm.proxies(true).len() == 1);
-    let serves = std::fs::read_link(format!("/proc/{}/exe", farm.proxies(true)[0])).unwrap();
-    assert_eq!((serves, farm.proxies(false)), (new, parent));
+    eventually_true("the old proxy to exit", TIMEOUT, || farm.proxies(true).len() == 1);
+    let proxy_exe = std::fs::read_link(format!("/proc/{}/exe", farm.proxies(true)[0])).unwrap();
+    assert_eq!((proxy_exe, farm.proxies(false)), (new, parent));
     farm.put("go", "");
     farm.await_requests(2);
     farm.start_node();
     farm.await_sessions(1, "resting");
     assert_eq!(sum(&farm.exact_bill("host"), "estimated_tokens"), 0);
-    eventually_true("nothing to be left", TIMEOUT, || {
+    eventually_true("the proxy and its routes to be gone", TIMEOUT, || {
         farm.proxies(false).is_empty() && data.join("proxy/routes").read_dir().unwrap().count() == 0
     });
 }
@@ -185,7 +188,7 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn
     assert_eq!(farm.stub.requests().pop().unwrap().headers["x-api-key"], KEY);
     assert!(run(&farm, "explain web-1").ok().stdout.contains("parked: budget"));
     run(&farm, "budget remove --scope session:web-1").ok();
-    farm.await_session(&name, "back", |it| it["state"] == "idle");
+    farm.await_session(&name, "idle again", |it| it["state"] == "idle");
     assert_eq!(farm.turn(&name, "say: again")["last_sentence"], "again");
 }
 
@@ -217,7 +220,7 @@ fn plain_commands_exec_and_acp_agents_use_a_secret_key_without_having_it() {
     let bill = run(&farm, "tokens -o json").items("UsageList");
     assert_eq!((sum(&bill, "requests"), sum(&bill, "estimated_tokens")), (1, 0));
     let routes = farm.agents[0].data.join("proxy/routes");
-    eventually_true("nothing to be left", TIMEOUT, || {
+    eventually_true("the proxy and its routes to be gone", TIMEOUT, || {
         farm.proxies(false).is_empty() && routes.read_dir().unwrap().count() == 0
     });
 }

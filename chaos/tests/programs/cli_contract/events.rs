@@ -31,11 +31,11 @@ fn events_are_in_order_and_resume_after_any_of_them() {
     let index = position(&all[1]).0;
     let rest = since(&farm, &index.to_string(), &[]);
     assert!(rest.iter().all(|e| position(e).0 > index));
-    let own: Vec<String> =
+    let types: Vec<String> =
         all.iter().filter(|e| e["runner"] == runner["id"]).map(|e| text(e, "type")).collect();
     let order = ["runner.launched", "runner.placed", "runner.started", "runner.stopped"];
-    let places: Vec<_> = order.iter().map(|t| own.iter().position(|o| o == t)).collect();
-    assert!(places.iter().all(Option::is_some) && places.windows(2).all(|w| w[0] < w[1]), "{own:?}");
+    let places: Vec<_> = order.iter().map(|t| types.iter().position(|o| o == t)).collect();
+    assert!(places.iter().all(Option::is_some) && places.windows(2).all(|w| w[0] < w[1]), "{types:?}");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn filters_by_project_and_type() {
 }
 
 #[test]
-fn following_shows_what_happens_next_and_goes_on_through_another_node() {
+fn following_shows_new_events_and_continues_through_another_node() {
     let mut farm = Plan::default().nodes(3).start();
     farm.project("demo");
     let last = text(farm.events().last().unwrap(), "id");
@@ -70,21 +70,21 @@ fn following_shows_what_happens_next_and_goes_on_through_another_node() {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         text.lines().filter_map(|l| serde_json::from_str(l).ok()).collect()
     };
-    let sees = |runner: &Value| {
-        eventually("the follower to see the runner's end", SOON, || {
+    let await_stop = |runner: &Value| {
+        eventually("the follower to see the runner stop", SOON, || {
             let seen = seen();
             let found = seen.iter().any(|e| e["runner"] == runner["id"] && e["type"] == "runner.stopped");
             if found { Ok(()) } else { Err(format!("{seen:?}")) }
         });
     };
-    sees(&farm.launch("demo", &[], &["true"]));
+    await_stop(&farm.launch("demo", &[], &["true"]));
     farm.kill_node();
-    sees(&farm.launch("demo", &[], &["true"]));
+    await_stop(&farm.launch("demo", &[], &["true"]));
     follower.kill().unwrap();
     follower.wait().unwrap();
     let followed = seen();
     let after = since(&farm, &last, &[]);
-    assert_eq!(followed[..], after[..followed.len()], "a follower lost or doubled an event");
+    assert_eq!(followed[..], after[..followed.len()], "a follower lost or duplicated an event");
 }
 
 #[test]

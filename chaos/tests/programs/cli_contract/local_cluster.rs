@@ -17,7 +17,8 @@ fn state(farm: &LocalFarm) -> std::path::PathBuf {
     farm.path("home/.local/state/stratavore/local")
 }
 
-/// A cluster with one project and one runner that ignores signals; returns the runner's id and its unique word.
+/// Starts a cluster with one project and one runner that ignores signals. Returns the runner's id and a unique argument
+/// by which its processes can be found.
 fn with_runner(farm: &LocalFarm) -> (String, String) {
     farm.up(&[]).ok();
     let work = farm.work().to_string_lossy().into_owned();
@@ -58,7 +59,7 @@ fn up_twice_down_and_nothing_is_left() {
     assert!(state(&farm).join("logs").is_dir() && state(&farm).join("processes.json").is_file());
     let contexts = farm.path("home/.config/stratavore/contexts.yaml");
     let mode = std::os::unix::fs::PermissionsExt::mode(&fs::metadata(&contexts).unwrap().permissions());
-    assert_eq!(mode & 0o077, 0, "a private key that others may read");
+    assert_eq!(mode & 0o077, 0, "other users can read the private key");
     farm.bare(&["status"]).ok();
     let pids = |farm: &LocalFarm| {
         let all = [named(farm, "stratavored", "run"), named(farm, "stratavore-agent", "run")].concat();
@@ -67,8 +68,8 @@ fn up_twice_down_and_nothing_is_left() {
     let before = pids(&farm);
     assert_eq!(before.len(), 2, "one node and one agent");
     farm.up(&[]).ok();
-    assert_eq!(pids(&farm), before, "a second up restarts what lives");
-    farm.bare(&["up", "--agents", "2"]).refused(5, &["another size", "down"]);
+    assert_eq!(pids(&farm), before, "a second `up` restarted running processes");
+    farm.bare(&["up", "--agents", "2"]).refused(5, &["a different size", "down"]);
     farm.bare(&["up", "--nodes", "2"]).refused(2, &["even", "--allow-even"]);
     farm.bare(&["down"]).ok();
     farm.leaves_no_process();
@@ -118,25 +119,25 @@ fn down_works_with_a_dead_node_and_a_dead_supervisor() {
 }
 
 #[test]
-fn down_with_a_dead_node_ends_what_waits_for_its_next_start_and_what_has_just_failed() {
+fn down_with_a_dead_node_ends_runners_that_await_a_restart_or_have_just_failed() {
     let farm = LocalFarm::empty();
     let (_, word) = with_runner(&farm);
     let [waits, fails] = ["waits", "fails"].map(|name| farm.path(name));
-    let starts = |notes: &std::path::Path| fs::read_to_string(notes).unwrap_or_default().lines().count();
-    let launch = |notes: &std::path::Path, then: &str| {
-        let script = format!("echo start >> {}; {then}", notes.display());
+    let starts = |log: &std::path::Path| fs::read_to_string(log).unwrap_or_default().lines().count();
+    let launch = |log: &std::path::Path, then: &str| {
+        let script = format!("echo start >> {}; {then}", log.display());
         let flags = ["launch", "demo", "--detach", "--restart", "always", "-o", "json", "--"];
         let ran = farm.bare(&[flags.as_slice(), &["sh", "-c", &script]].concat()).ok();
         text(&ran.items("RunnerList")[0], "id")
     };
     let go = farm.path("go");
-    let until_told = format!("while [ ! -e {} ]; do sleep 0.05; done; exit 1", go.display());
-    let ids = [launch(&waits, "exit 1"), launch(&fails, &until_told)];
-    eventually_true("a longer wait between two starts", SOON, || starts(&waits) == 3 && starts(&fails) == 1);
+    let fail_on_go = format!("while [ ! -e {} ]; do sleep 0.05; done; exit 1", go.display());
+    let ids = [launch(&waits, "exit 1"), launch(&fails, &fail_on_go)];
+    eventually_true("the restart delay to grow", SOON, || starts(&waits) == 3 && starts(&fails) == 1);
     kill_control_plane(&farm);
     fs::write(&go, "").unwrap();
-    eventually_true("the second one to fail unheard", SOON, || {
-        farm.processes().iter().all(|p| !p.arguments.iter().any(|a| a.contains(&until_told)))
+    eventually_true("the second runner to fail while the nodes are dead", SOON, || {
+        farm.processes().iter().all(|p| !p.arguments.iter().any(|a| a.contains(&fail_on_go)))
     });
     farm.bare(&["down"]).ok();
     assert!(with_argument(&word).is_empty());
@@ -189,7 +190,7 @@ fn up_after_a_kill_of_everything_has_all_records() {
     processes::kill_family_of(&farm.root().to_string_lossy());
     assert!(with_argument(&word).is_empty());
     farm.up(&[]).ok();
-    eventually("the runner's record, ended", SOON, || {
+    eventually("the runner to be shown ended", SOON, || {
         let after = runner(&farm, &id);
         if after["state"] == "failed" || after["state"] == "terminated" { Ok(()) } else { Err(after) }
     });
@@ -209,12 +210,12 @@ fn purge_removes_state_and_context() {
     assert!(!contexts.contains("local"), "the context is left:\n{contexts}");
     farm.up(&[]).ok();
     let runners = farm.bare(&["runners", "--all", "-o", "json"]).ok().items("RunnerList");
-    assert!(runners.is_empty(), "a purged cluster remembers: {runners:?}");
+    assert!(runners.is_empty(), "runners survived the purge: {runners:?}");
     farm.bare(&["down"]).ok();
 }
 
 #[test]
-fn busy_ports_are_moved_past_and_recorded() {
+fn busy_ports_are_skipped_and_the_chosen_ones_recorded() {
     let farm = LocalFarm::empty();
     let _taken = std::net::TcpListener::bind(("127.0.0.1", farm.ports().grpc)).unwrap();
     farm.bare(&[

@@ -51,7 +51,7 @@ fn promtool_finds_nothing_to_complain_about() {
     };
     std::io::Write::write_all(&mut tool.stdin.take().unwrap(), text.as_bytes()).unwrap();
     let output = tool.wait_with_output().unwrap();
-    let said =
+    let printed =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.trim().is_empty(), "{said}\n{text}");
+    assert!(output.status.success() && printed.trim().is_empty(), "{printed}\n{text}");
 }

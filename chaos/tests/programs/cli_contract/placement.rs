@@ -18,7 +18,7 @@ fn host_of(farm: &LocalFarm, flags: &[&str]) -> String {
 }
 
 #[test]
-fn labels_and_host_choose_and_both_bind() {
+fn label_and_host_flags_select_the_host_and_both_must_match() {
     let farm = two_hosts();
     assert_eq!(host_of(&farm, &["--label", "gpu=yes"]), "host-1");
     assert_eq!(host_of(&farm, &["--host", "host-0"]), "host-0");
@@ -35,7 +35,7 @@ fn labels_and_host_choose_and_both_bind() {
 fn no_host_is_ever_given_more_than_its_slots() {
     let farm = two_hosts();
     farm.cli(&["launch", "demo", "--count", "12", "--detach", "--", "sleep", "100000"]).ok();
-    let running = eventually("eight to run", SOON, || {
+    let running = eventually("eight runners to run", SOON, || {
         let runners = farm.runners();
         let running: Vec<_> = runners.into_iter().filter(|r| r["state"] == "running").collect();
         if running.len() >= 8 { Ok(running) } else { Err(running.len()) }
@@ -53,7 +53,7 @@ fn no_host_is_ever_given_more_than_its_slots() {
 }
 
 #[test]
-fn a_dead_host_takes_nothing_and_its_runners_stay_its_own() {
+fn an_unreachable_host_gets_no_new_runners_and_keeps_its_existing_ones() {
     let mut farm = two_hosts();
     let kept = farm.running("demo", &["--host", "host-1"], &["sleep", "100000"]);
     let pid = farm.pid_of(&kept);
@@ -78,13 +78,10 @@ fn kill_of_a_lost_runner_waits_for_its_host_and_force_closes_the_record() {
     farm.await_runner(&kept, "lost");
     farm.cli(&["kill", &kept, "--timeout", "3s"]).exits(8);
     let forced = farm.cli(&["kill", &kept, "--force", "--timeout", "20s"]).ok();
-    assert!(
-        (forced.stdout + &forced.stderr).contains("host"),
-        "it must say that the process dies when the host returns"
-    );
+    assert!(forced.stderr.contains("its process dies when its host returns"), "{}", forced.stderr);
     assert_ne!(farm.runner(&kept)["state"], "lost");
     farm.start_agent(1);
-    eventually_true("the process to die at its host's return", SOON, || {
+    eventually_true("the process to die when its host returns", SOON, || {
         !stratavore_chaos::processes::is_alive(pid)
     });
 }

@@ -19,8 +19,8 @@ fn output_of(farm: &LocalFarm, flags: &[&str], command: &[&str]) -> String {
 fn a_runner_has_exactly_the_documented_environment() {
     let farm = LocalFarm::start();
     farm.project("demo");
-    let said = output_of(&farm, &["-e", "A=b=c", "-e", "EMPTY=", "--no-tty"], &["env"]);
-    let names: Vec<&str> = said.lines().filter_map(|l| l.split_once('=').map(|(n, _)| n)).collect();
+    let output = output_of(&farm, &["-e", "A=b=c", "-e", "EMPTY=", "--no-tty"], &["env"]);
+    let names: Vec<&str> = output.lines().filter_map(|l| l.split_once('=').map(|(n, _)| n)).collect();
     for name in [
         "PATH",
         "HOME",
@@ -34,13 +34,13 @@ fn a_runner_has_exactly_the_documented_environment() {
         "A",
         "EMPTY",
     ] {
-        assert!(names.contains(&name), "no {name} in:\n{said}");
+        assert!(names.contains(&name), "no {name} in:\n{output}");
     }
     let allowed = ["PATH", "HOME", "USER", "SHELL", "LANG", "TERM", "COLORTERM", "A", "EMPTY"];
-    let strange: Vec<_> =
+    let unexpected: Vec<_> =
         names.iter().filter(|n| !allowed.contains(n) && !n.starts_with("STRATAVORE_")).collect();
-    assert!(strange.is_empty(), "the agent's own environment leaks: {strange:?}");
-    assert!(said.contains("A=b=c\n") && said.contains("STRATAVORE_PROJECT=demo\n"), "{said}");
+    assert!(unexpected.is_empty(), "the agent's own environment leaks: {unexpected:?}");
+    assert!(output.contains("A=b=c\n") && output.contains("STRATAVORE_PROJECT=demo\n"), "{output}");
     let work = farm.work();
     assert_eq!(output_of(&farm, &[], &["pwd"]).trim(), work.to_string_lossy());
     let elsewhere = farm.path("home").to_string_lossy().into_owned();
@@ -58,14 +58,14 @@ fn no_file_descriptor_of_shim_or_agent_leaks_into_a_runner() {
     let farm = LocalFarm::start();
     farm.project("demo");
     for flags in [&[][..], &["--no-tty"]] {
-        let said = output_of(&farm, flags, &["sh", "-c", "ls /proc/self/fd | tr '\\n' ' '"]);
+        let output = output_of(&farm, flags, &["sh", "-c", "ls /proc/self/fd | tr '\\n' ' '"]);
         // 3 is the directory that ls itself reads.
-        assert_eq!(said.trim(), "0 1 2 3", "{flags:?}");
+        assert_eq!(output.trim(), "0 1 2 3", "{flags:?}");
     }
 }
 
 #[test]
-fn a_project_without_a_command_starts_the_hosts_shell_and_with_one_that() {
+fn a_project_runs_its_default_command_or_else_the_hosts_shell() {
     let farm = LocalFarm::start();
     let work = farm.work().to_string_lossy().into_owned();
     farm.cli(&["new", "shell", "--path", &work]).ok();
@@ -169,8 +169,8 @@ fn a_bulk_kill_asks_on_a_terminal_and_no_means_no() {
     asked.type_bytes(b"n\r");
     assert!(!asked.wait().success());
     assert_eq!(farm.runner(&runner)["state"], "running");
-    let mut told = farm.terminal(&["kill", "all", "--yes"], 24, 80);
-    assert!(told.wait().success());
+    let mut with_yes = farm.terminal(&["kill", "all", "--yes"], 24, 80);
+    assert!(with_yes.wait().success());
     assert_eq!(farm.runner(&runner)["state"], "terminated");
 }
 
@@ -186,7 +186,7 @@ fn restart_is_a_new_epoch_of_the_same_runner() {
     let before = farm.runner(&runner);
     let pid = farm.pid_of(&runner);
     farm.cli(&["restart", "again"]).ok();
-    let after = farm.await_runner_that(&runner, "to run anew", |r| {
+    let after = farm.await_runner_that(&runner, "to run in a new epoch", |r| {
         r["state"] == "running" && r["epoch"] != before["epoch"]
     });
     assert!(!is_alive(pid), "two epochs of one runner at once");
@@ -233,18 +233,18 @@ fn launch_count_names_and_smart_launch() {
 }
 
 #[test]
-fn a_launch_on_a_terminal_attaches_and_elsewhere_returns() {
+fn a_launch_attaches_only_when_run_on_a_terminal() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let mut client = farm.terminal(&["launch", "demo", "--", "sh", "-c", "echo attached; exit 4"], 24, 80);
     client.receives("attached");
-    assert!(client.wait().success(), "a launch does not pass on the runner's exit code");
+    assert!(client.wait().success(), "a launch must not pass on the runner's exit code");
     let piped = farm.cli(&["launch", "demo", "--", "sleep", "100000"]).ok();
     assert!(piped.took < SOON, "a launch without a terminal must not attach");
 }
 
 #[test]
-fn what_a_client_pipes_into_a_runner_without_terminal_arrives_with_its_end() {
+fn input_piped_into_a_runner_without_a_terminal_arrives_followed_by_eof() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let runner = farm.running("demo", &["--no-tty"], &["sh", "-c", "wc -c; exit 3"]);

@@ -37,7 +37,7 @@ fn has(value: &Value, fields: &[&str]) {
 /// `2026-11-21T12:00:00Z` with or without a fraction.
 #[track_caller]
 fn is_time(value: &Value) {
-    let text = value.as_str().unwrap_or_else(|| panic!("{value} is no time"));
+    let text = value.as_str().unwrap_or_else(|| panic!("{value} is not a timestamp"));
     let (date, time) = text.split_once('T').unwrap_or_else(|| panic!("{text} is not RFC 3339"));
     assert!(date.len() == 10 && time.ends_with('Z') && time.len() >= 9, "{text} is not RFC 3339 in UTC");
 }
@@ -48,12 +48,12 @@ fn is_id(value: &Value) {
     let id = value.as_str().unwrap_or_default();
     assert!(
         id.len() == 10 && id.chars().all(|c| "0123456789abcdefghjkmnpqrstvwxyz".contains(c)),
-        "'{id}' is no id"
+        "'{id}' is not an id"
     );
 }
 
 #[test]
-fn a_runner_has_its_shape_from_launch_to_its_end() {
+fn a_runner_has_all_its_json_fields_from_launch_to_exit() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let launched = farm.launch("demo", &["--name", "first", "-e", "A=b"], &["sh", "-c", "exit 3"]);
@@ -106,13 +106,13 @@ fn kill_restart_and_wait_print_runner_lists_too() {
     farm.await_runner(&runner, "running");
     let killed = farm.cli(&["kill", &runner, "-o", "json"]).ok().items("RunnerList");
     has(&killed[0], &RUNNER_FIELDS);
-    assert_eq!(killed[0]["state"], "terminated", "kill returns when the tree is gone");
+    assert_eq!(killed[0]["state"], "terminated", "kill returns only when all processes are gone");
     let waited = farm.cli(&["wait", &runner, "-o", "json"]).ok().items("RunnerList");
     assert_eq!(waited[0]["state"], "terminated");
 }
 
 #[test]
-fn hosts_nodes_projects_and_events_have_their_shapes() {
+fn hosts_nodes_projects_and_events_have_their_json_fields() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let hosts = farm.cli(&["hosts", "-o", "json"]).ok().items("HostList");
@@ -174,7 +174,7 @@ fn tokens_are_listed_without_their_secrets() {
 }
 
 #[test]
-fn tables_are_for_people_and_stay_clean_in_a_pipe() {
+fn tables_contain_no_escape_sequences_in_a_pipe() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let runner = farm.running("demo", &["--name", "first"], &["sleep", "100000"]);

@@ -74,7 +74,7 @@ impl Editor {
         assert!(all.iter().any(|said| said.contains(words)), "{all:?}");
     }
 
-    /// Path, old and new text.
+    /// Returns each diff received as `[path, old text, new text]`.
     fn diffs(&self) -> Vec<Value> {
         let contents =
             self.updates("tool_call").into_iter().filter_map(|call| call["content"].as_array().cloned());
@@ -187,7 +187,10 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
     let prompt =
         editor.begin(&format!("run: {long} ;; run: touch denied ;; ask: Blue? ;; run: touch elsewhere"));
     let request = editor.asked();
-    assert!(request["params"]["toolCall"]["content"].to_string().contains(&long), "it is shown in full");
+    assert!(
+        request["params"]["toolCall"]["content"].to_string().contains(&long),
+        "the command must be shown in full"
+    );
     editor.choose(&request, "Allow");
     for choice in ["Deny", "No"] {
         let request = editor.asked();
@@ -223,7 +226,9 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
     farm.rest("web-1");
     let other = farm.running("web", &["--workdir", "/"], &["cat"]);
     let prompt = editor.begin("say: at last");
-    editor.peer.until("why it waits", |message| message.to_string().contains("a place in the quota"));
+    editor
+        .peer
+        .until("notice about the quota", |message| message.to_string().contains("a place in the quota"));
     farm.cli(&["kill", &other]).ok();
     editor.ends(prompt, "end_turn");
     assert_eq!(editor.said(), ["at last"]);

@@ -1,4 +1,4 @@
-//! MCP with the real Claude Code: as the sessions that a client starts, and as the client.
+//! Tests MCP with the real Claude Code, both in the sessions that a client starts and as the client.
 
 use std::fs;
 
@@ -44,7 +44,7 @@ fn a_client_starts_asks_reads_and_stops_claude_and_cannot_answer_its_question() 
     let heard =
         client.tool("ask_session", json!({"session": "helper", "message": HOSTILE, "wait_seconds": WAIT}));
     assert_eq!(heard["answer"], format!("Heard: {}", HOSTILE.replace(['\r', '\x10'], "")), "{heard}");
-    assert_eq!(heard["session"]["turns"], 3, "its lines are one message");
+    assert_eq!(heard["session"]["turns"], 3, "a multi-line message must count as one turn");
     let read = client.tool("read_session", json!({"session": "helper", "diff": true}));
     let roles: Vec<_> = read["messages"].as_array().unwrap().iter().map(|said| text(said, "role")).collect();
     assert_eq!(roles[..4], ["person", "tool", "result", "agent"], "{read}");
@@ -56,17 +56,21 @@ fn a_client_starts_asks_reads_and_stops_claude_and_cannot_answer_its_question() 
     let again = client
         .tool("ask_session", json!({"session": "helper", "message": "say: back", "wait_seconds": WAIT}));
     assert_eq!(again["answer"], "back", "{again}");
-    assert!(farm.request_with("say: back").contains("cp draft copy"), "it goes on with its conversation");
+    assert!(
+        farm.request_with("say: back").contains("cp draft copy"),
+        "the session must continue its conversation"
+    );
     client.close();
 }
 
-/// A step of the stub's script that calls a tool of ours. Steps within its input are hidden from the outer script.
+/// A step of the stub's script that calls one of our MCP tools. Semicolons in the input are escaped, so that the outer
+/// script is not split at them.
 fn step(tool: &str, input: &Value) -> String {
     format!("tool: mcp__farm__{tool} {}", input.to_string().replace(';', "\\u003b"))
 }
 
 #[test]
-fn claude_in_a_runner_starts_sessions_without_a_login_and_pays_for_them_at_depth() {
+fn claude_in_a_runner_starts_nested_sessions_without_a_login_and_they_use_its_budget() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();
     let servers = json!({"mcpServers": {"farm": {"command": farm.binaries().cli(), "args": ["mcp"]}}});
@@ -95,14 +99,14 @@ fn claude_in_a_runner_starts_sessions_without_a_login_and_pays_for_them_at_depth
     let audit = farm.cli(&["audit", "list", "--verb", "launch", "-o", "json"]).ok().stdout;
     assert!(audit.contains(&format!("from_runner={top} count=1 name=middle")), "{audit}");
 
-    eventually("the top's budget to hold what all three have spent", TIMEOUT, || {
+    eventually("the top session's budget to count all three sessions' spending", TIMEOUT, || {
         let budgets = farm.cli_until_ok(&["budget", "status", "-o", "json"]).items("BudgetList");
         let is_all = budgets.len() == 1 && budgets[0]["spent"] == farm.served();
         if is_all { Ok(()) } else { Err(format!("{budgets:?} of {}", farm.served())) }
     });
     let spent = farm.served().to_string();
     farm.cli(&["budget", "set", "--scope", "session:top", "total", &spent, "--action", "stop"]).ok();
-    // Who resumes it makes no difference. A new start has no grant from before.
+    // The top session's budget applies no matter who resumes `bottom`. The new runner has no grant left from before.
     farm.rest("bottom");
     farm.cli(&["resume", "bottom", "-m", "say: more"])
         .refused(6, &["is spent", &text(&farm.session("top"), "id")]);

@@ -13,7 +13,7 @@ use stratavore_chaos::farm::LocalFarm;
 /// answer commands.
 const HOSTILE: &str = "--help <b>x</b> $(touch pwned) `id` \"q\" \\n =1+1 ```\nyes\r\n\x10cancel\nünï";
 
-/// A cheap agent program that speaks ACP and answers each message with "Heard.". It saves its runner's access credential
+/// A cheap coding agent that speaks ACP and answers each message with "Heard.". It saves its runner's access credential
 /// in its home directory.
 const LIGHT_AGENT: &str = r#"echo $STRATAVORE_RUNNER_ACCESS >$HOME/access-$STRATAVORE_SESSION_ID
 while read -r line; do case $line in

@@ -67,9 +67,9 @@ impl Peer {
         let mut client = farm.command(Path::new("node"));
         client.arg(script("acp_client.mjs")).arg(clients());
         let mut peer = Self::through(client, agent);
-        let said = peer.ok("initialize", json!({"protocolVersion": 1}));
+        let result = peer.ok("initialize", json!({"protocolVersion": 1}));
         assert_eq!(
-            (&said["protocolVersion"], &said["agentCapabilities"]["loadSession"]),
+            (&result["protocolVersion"], &result["agentCapabilities"]["loadSession"]),
             (&json!(1), &json!(true))
         );
         peer
@@ -77,7 +77,7 @@ impl Peer {
 
     pub(super) fn write(&mut self, line: &[u8]) {
         let stdin = self.child.stdin.as_mut().expect("an open pipe");
-        stdin.write_all(&[line, b"\n"].concat()).expect("the program reads");
+        stdin.write_all(&[line, b"\n"].concat()).expect("write to the program");
     }
 
     pub(super) fn send(&mut self, mut message: Value) {
@@ -85,9 +85,9 @@ impl Peer {
         self.write(message.to_string().as_bytes());
     }
 
-    /// Waits for the next message that satisfies `fits`. A line that is not JSON-RPC fails the test.
+    /// Waits for the next message that satisfies `is_wanted`. A line that is not JSON-RPC fails the test.
     #[track_caller]
-    pub(super) fn until(&mut self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
+    pub(super) fn until(&mut self, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             let Ok(line) = self.lines.recv_timeout(TIMEOUT) else {
                 panic!(
@@ -96,7 +96,7 @@ impl Peer {
                 )
             };
             let message: Value =
-                serde_json::from_str(&line).unwrap_or_else(|_| panic!("no protocol: {line}"));
+                serde_json::from_str(&line).unwrap_or_else(|_| panic!("not JSON-RPC: {line}"));
             assert!(
                 message
                     .get("method")
@@ -106,7 +106,7 @@ impl Peer {
                 "{line}"
             );
             self.heard.push(message.clone());
-            if fits(&message) {
+            if is_wanted(&message) {
                 return message;
             }
         }
@@ -165,7 +165,7 @@ impl Peer {
     pub(super) fn refused(&mut self, name: &str, arguments: Value, words: &str) {
         let outcome = self.try_tool(name, arguments);
         assert!(
-            outcome.as_ref().is_err_and(|said| said.contains(words) && said.contains("next: ")),
+            outcome.as_ref().is_err_and(|error| error.contains(words) && error.contains("next: ")),
             "{name}: {outcome:?}"
         );
     }
@@ -174,7 +174,9 @@ impl Peer {
     #[track_caller]
     pub(super) fn close(mut self) {
         self.child.stdin = None;
-        let status = eventually("its end", TIMEOUT, || self.child.try_wait().ok().flatten().ok_or("it runs"));
+        let status = eventually("the program to exit", TIMEOUT, || {
+            self.child.try_wait().ok().flatten().ok_or("it runs")
+        });
         assert!(status.success(), "{status}");
     }
 }

@@ -8,7 +8,7 @@ use super::{HOSTILE, light_project};
 use crate::roles::{person, words};
 
 #[test]
-fn every_tool_and_method_takes_a_developer_of_the_project() {
+fn every_tool_and_method_requires_the_developer_role_in_the_project() {
     let farm = LocalFarm::start();
     ["web", "other"].iter().for_each(|name| light_project(&farm, name));
     farm.cli(&words("launch web --name there --no-tty --workspace scratch")).ok();
@@ -19,7 +19,7 @@ fn every_tool_and_method_takes_a_developer_of_the_project() {
         ("operator", "--as operator --project web", true),
         ("owner", "--as admin --project web", true),
     ];
-    for (name, roles, may) in people {
+    for (name, roles, allowed) in people {
         let context = person(&farm, name, roles);
         let mut mcp = Peer::mcp(&mut farm.cli_command_as(&context, &["mcp", "--project", "web"]));
         let calls = [
@@ -32,27 +32,31 @@ fn every_tool_and_method_takes_a_developer_of_the_project() {
         ];
         assert_eq!(mcp.ok("tools/list", json!({}))["tools"].as_array().unwrap().len(), calls.len());
         for (tool, arguments) in calls {
-            if may { drop(mcp.tool(tool, arguments)) } else { mcp.refused(tool, arguments, "needs the role") }
+            if allowed {
+                drop(mcp.tool(tool, arguments))
+            } else {
+                mcp.refused(tool, arguments, "needs the role")
+            }
         }
         let mut acp = Peer::of(&mut farm.cli_command_as(&context, &["acp", "web"]));
-        let place = json!({"cwd": farm.work(), "mcpServers": [], "sessionId": "there"});
+        let params = json!({"cwd": farm.work(), "mcpServers": [], "sessionId": "there"});
         for method in ["session/new", "session/list", "session/load"] {
-            let error = &acp.call(method, place.clone())["error"];
+            let error = &acp.call(method, params.clone())["error"];
             assert_eq!(
                 error["data"]["exit_code"],
-                if may { Value::Null } else { json!(4) },
+                if allowed { Value::Null } else { json!(4) },
                 "{name} {method} {error}"
             );
-            assert_eq!(error.is_null(), may, "{name} {method} {error}");
+            assert_eq!(error.is_null(), allowed, "{name} {method} {error}");
         }
         let prompt = json!({"sessionId": "there", "prompt": [{"type": "text", "text": "hello"}]});
         assert_eq!(
             acp.call("session/prompt", prompt.clone())["result"]["stopReason"] == "end_turn",
-            may,
+            allowed,
             "{name}"
         );
         if name == "owner" {
-            // The role counts at each call, not at the start.
+            // The role is checked on each call, not just at startup.
             farm.cli(&words("users set owner --as viewer --project web")).ok();
             assert_eq!(acp.call("session/prompt", prompt)["error"]["data"]["exit_code"], 4);
             mcp.refused("read_session", json!({"session": "there"}), "needs the role");
@@ -85,7 +89,7 @@ fn bad_lines_unknown_methods_and_huge_input_are_refused_and_the_next_request_is_
     };
     let wrong = [
         (json!({"prompt": &huge[..20_000]}), "over 16384 bytes"),
-        (json!({"prompt": 7}), "do not fit"),
+        (json!({"prompt": 7}), "not valid for this tool"),
         (json!({"god": "now"}), "unknown field"),
         (json!({"project": null}), "no project is named"),
         (json!({"project": "--god=now"}), "name"),
@@ -93,11 +97,11 @@ fn bad_lines_unknown_methods_and_huge_input_are_refused_and_the_next_request_is_
         (json!({"agent": "sh"}), "invalid value"),
         (json!({"token_limit": 0}), "token-limit"),
     ];
-    wrong.into_iter().for_each(|(more, said)| mcp.refused("start_session", start(more), said));
+    wrong.into_iter().for_each(|(more, error)| mcp.refused("start_session", start(more), error));
     mcp.refused("read_session", json!({"session": HOSTILE}), "there is no session");
     assert_eq!(mcp.tool("list_sessions", json!({}))["total"], 0);
     mcp.close();
-    // Clients of the versions that begin with a handshake.
+    // A client of an older MCP version, which begins with a handshake.
     let mut older = Peer::mcp_sdk(&farm, "legacy", &farm.cli_command(&["mcp"]));
     assert_eq!(older.tool("list_sessions", json!({}))["total"], 0);
     older.close();
@@ -119,19 +123,20 @@ fn bad_lines_unknown_methods_and_huge_input_are_refused_and_the_next_request_is_
     assert_eq!(code("session/prompt", json!({"sessionId": "none", "prompt": []})), -32002);
     let id = text(&acp.ok("session/new", json!({"cwd": farm.work(), "mcpServers": []})), "sessionId");
     let prompt = |block: Value| json!({"sessionId": id, "prompt": [block]});
-    let words_of = |length: usize| prompt(json!({"type": "text", "text": &huge[..length]}));
+    let text_prompt = |length: usize| prompt(json!({"type": "text", "text": &huge[..length]}));
     let picture = prompt(json!({"type": "image", "data": "", "mimeType": "image/png"}));
-    for refused in [words_of(0), words_of(2 << 20), picture] {
+    for refused in [text_prompt(0), text_prompt(2 << 20), picture] {
         assert_eq!(acp.call("session/prompt", refused)["error"]["code"], -32602);
     }
-    let request = |id: u64, length| json!({"id": id, "method": "session/prompt", "params": words_of(length)});
+    let request =
+        |id: u64, length| json!({"id": id, "method": "session/prompt", "params": text_prompt(length)});
     acp.write(format!("{}\n{}", request(100, 100_000), request(101, 1)).as_bytes());
     assert_eq!(acp.response(101)["error"]["data"]["exit_code"], 5);
     assert_eq!(acp.response(100)["result"]["stopReason"], "end_turn");
     acp.close();
     let shown = farm.cli(&["sessions", "show", &id, "--transcript", "-o", "json"]).ok().items("SessionList");
     assert_eq!(text(&shown[0]["transcript"][0], "text").len(), 100_000);
-    for door in ["mcp --god=now", "acp web --god=now"] {
-        farm.cli(&words(door)).refused(2, &["--god"]);
+    for line in ["mcp --god=now", "acp web --god=now"] {
+        farm.cli(&words(line)).refused(2, &["--god"]);
     }
 }

@@ -19,7 +19,7 @@ const TELL: &str = "echo $STRATAVORE_RUNNER_ACCESS; exec cat";
 
 /// Returns the credential that the runner's current start has printed.
 fn access(farm: &LocalFarm, runner: &str) -> String {
-    eventually("its access", SOON, || {
+    eventually("the runner to print its credential", SOON, || {
         Some(farm.cli(&["logs", runner]).stdout).filter(|said| said.ends_with('\n')).ok_or("none")
     })
     .trim()
@@ -34,7 +34,7 @@ fn inside(farm: &LocalFarm, access: &str, line: &[&str]) -> Command {
 }
 
 #[test]
-fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present_role_while_it_lives() {
+fn a_live_runner_controls_only_its_own_sessions_in_its_project_with_its_users_current_role() {
     let mut farm = LocalFarm::start();
     ["web", "other"].iter().for_each(|name| light_project(&farm, name));
     let bob = person(&farm, "bob", "--as operator");
@@ -56,7 +56,9 @@ fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present
     // The agent keeps its key, and the connection is made again.
     farm.kill_agent(0);
     farm.start_agent(0);
-    eventually("the new agent to vouch", TIMEOUT, || mcp.try_tool("list_sessions", json!({})));
+    eventually("the restarted agent to accept the credential", TIMEOUT, || {
+        mcp.try_tool("list_sessions", json!({}))
+    });
     let ask = |session: &str| json!({"session": session, "message": "two", "wait_seconds": 200});
     assert_eq!(mcp.tool("ask_session", ask("child"))["session"]["turns"], 2);
     assert_eq!(mcp.tool("stop_session", json!({"session": "child"}))["done"], true);
@@ -100,9 +102,9 @@ fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present
     let runner = own.split(':').nth(2).unwrap();
     let forged =
         own.replace(runner, &format!("{}-{}", text(&stranger, "id"), runner.split_once('-').unwrap().1));
-    run(&mut inside(&farm, &forged, &["sessions"])).refused(4, &["did not give"]);
+    run(&mut inside(&farm, &forged, &["sessions"])).refused(4, &["was not issued by this host"]);
     farm.cli(&["restart", "parent"]).ok();
-    let next = eventually("its next start", TIMEOUT, || {
+    let next = eventually("the restarted runner's new credential", TIMEOUT, || {
         Some(access(&farm, "parent")).filter(|it| *it != own).ok_or("the old")
     });
     mcp.refused("list_sessions", json!({}), "started again");
@@ -117,7 +119,7 @@ fn no_other_command_gets_further(farm: &LocalFarm, access: &str) {
     let lines = [
         ("launch web --god=now", "--god"),
         ("launch web --priority 1", "priority"),
-        ("launch web -- sh", "anything but an agent"),
+        ("launch web -- sh", "anything but a coding agent"),
         ("launch web -- claude --dangerously-skip-permissions", "without options"),
         ("launch web -e CLAUDE_CONFIG_DIR=/", "variables"),
         ("fork stranger", "a runner may not"),
@@ -133,8 +135,8 @@ fn no_other_command_gets_further(farm: &LocalFarm, access: &str) {
         ("quotas set web max-runners 99", "may not call"),
         ("hosts", "may not call"),
     ];
-    for (line, said) in lines {
-        run(&mut inside(farm, access, &words(line))).refused(4, &[said]);
+    for (line, error) in lines {
+        run(&mut inside(farm, access, &words(line))).refused(4, &[error]);
     }
 }
 
@@ -170,13 +172,13 @@ fn mcp_in_a_runner_works_through_the_death_of_a_leader_and_does_nothing_twice() 
     farm.running("web", &words("--name parent --no-tty"), &["sh", "-c", TELL]);
     let mut mcp = Peer::mcp(&mut inside(&farm, &access(&farm, "parent"), &["mcp"]));
     // The host forwards the runner's calls to one node. When that node is the leader, its death cuts them off midway.
-    let lead_from_the_hosts_node = |farm: &LocalFarm| {
+    let make_gateway_leader = |farm: &LocalFarm| {
         let host = text(&farm.cli_until_ok(&words("hosts -o json")).items("HostList")[0], "name");
         farm.cli_until_ok(&["cluster", "transfer-leader", &farm.node_id(farm.gateway(&host))]);
     };
 
     // The sessions have no names, so the cluster would accept a second launch of each.
-    lead_from_the_hosts_node(&farm);
+    make_gateway_leader(&farm);
     let starts = vec![json!({"prompt": "one", "files": "empty"}); SESSIONS];
     let started = call_while_the_leader_dies(&mut farm, &mut mcp, "start_session", &starts);
     let ids: BTreeSet<String> = started.iter().map(|result| text(&result["session"], "id")).collect();
@@ -186,7 +188,7 @@ fn mcp_in_a_runner_works_through_the_death_of_a_leader_and_does_nothing_twice() 
         assert_eq!((&first["answer"], &first["session"]["turns"]), (&json!("Heard."), &json!(1)), "{first}");
     }
 
-    lead_from_the_hosts_node(&farm);
+    make_gateway_leader(&farm);
     let ask = |id| json!({"session": id, "message": "two", "wait_seconds": 0});
     call_while_the_leader_dies(&mut farm, &mut mcp, "ask_session", &Vec::from_iter(ids.iter().map(ask)));
     for id in &ids {
@@ -200,7 +202,7 @@ fn mcp_in_a_runner_works_through_the_death_of_a_leader_and_does_nothing_twice() 
 }
 
 #[test]
-fn sessions_nest_eight_deep_and_the_first_steers_the_last() {
+fn sessions_nest_eight_deep_and_the_first_controls_the_last() {
     let farm = LocalFarm::start();
     light_project(&farm, "web");
     let start = |name: &str| json!({"prompt": "x", "project": "web", "name": name, "files": "empty", "wait_seconds": 200});
@@ -219,11 +221,15 @@ fn sessions_nest_eight_deep_and_the_first_steers_the_last() {
     assert_eq!(callers[1].tool("stop_session", json!({"session": "depth-8"}))["done"], true);
     callers[1].tool("ask_session", json!({"session": "depth-8", "message": "x"}));
     let shown = farm.cli(&words("sessions show depth-8 -o json")).ok().items("SessionList");
-    assert_eq!(shown[0]["ancestors"].as_array().unwrap().len(), 8, "a resume frees it from no budget");
+    assert_eq!(
+        shown[0]["ancestors"].as_array().unwrap().len(),
+        8,
+        "a resumed session must stay under its ancestors' budgets"
+    );
 }
 
 #[test]
-fn under_accounts_the_access_of_a_colleagues_runner_is_of_no_use() {
+fn with_user_isolation_the_credential_of_another_users_runner_is_refused() {
     let Some(farm) = crate::isolation::farm() else { return };
     farm.laptop(&format!(
         "cd {}/bin; ln {1} . || cp {1} .",
@@ -231,10 +237,15 @@ fn under_accounts_the_access_of_a_colleagues_runner_is_of_no_use() {
         farm.binaries().cli().display()
     ));
     let flags = "--isolation user --no-tty --host host-0 --workdir /";
-    let admins = access(&farm, &farm.running("web", &words(flags), &["sh", "-c", TELL]));
+    let admin_access = access(&farm, &farm.running("web", &words(flags), &["sh", "-c", TELL]));
     let script = format!(
-        "stratavore sessions; echo own: $?; {VARIABLE}={admins} stratavore sessions 2>&1; echo other: $?"
+        "stratavore sessions; echo own: $?; {VARIABLE}={admin_access} stratavore sessions 2>&1; echo other: $?"
     );
-    let said = crate::isolation::bob_runs(&farm, "--isolation user", &script);
-    assert!(said.contains("own: 0") && said.contains("did not give") && said.contains("other: 4"), "{said}");
+    let output = crate::isolation::bob_runs(&farm, "--isolation user", &script);
+    assert!(
+        output.contains("own: 0")
+            && output.contains("was not issued by this host")
+            && output.contains("other: 4"),
+        "{output}"
+    );
 }

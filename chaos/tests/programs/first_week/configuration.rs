@@ -19,7 +19,7 @@ fn node(farm: &LocalFarm, file: impl AsRef<[u8]>, line: &str) -> Ran {
 }
 
 #[test]
-fn a_file_means_the_same_however_it_was_saved() {
+fn encoding_whitespace_and_case_do_not_change_the_configuration() {
     let farm = LocalFarm::empty();
     let clean = node(&farm, CLEAN, "config show").ok().stdout;
     assert!(clean.contains("grpc_port = 7001") && clean.contains("user = \"pa$é\""), "{clean}");
@@ -37,19 +37,19 @@ fn a_file_means_the_same_however_it_was_saved() {
             "---\n{CLEAN}    password:\n    host: ${{PGHOST:-}}\nmessaging:\n  rabbitmq:\n    # host: mq\nlease: {{}}\n"
         ),
     ];
-    let wide = [
+    let utf16_files = [
         utf16(&windows, u16::to_le_bytes),
         utf16(&windows, u16::to_be_bytes),
         utf16(CLEAN, u16::to_le_bytes),
     ];
-    for saved in texts.map(String::into_bytes).into_iter().chain(wide) {
+    for saved in texts.map(String::into_bytes).into_iter().chain(utf16_files) {
         let ran = node(&farm, &saved, "config show").ok();
         assert!(ran.stdout == clean && ran.stderr.is_empty(), "{}\n{ran}", String::from_utf8_lossy(&saved));
     }
 }
 
 #[test]
-fn the_check_names_the_cause() {
+fn config_check_reports_the_cause_of_each_error() {
     let farm = LocalFarm::empty();
     let cases: [(&[u8], &str); 9] = [
         (b"daemon:\n  grpc_port:\xc2\xa07001\n  join_port: 7002\n", ":2:1: this line has a no-break"),
@@ -69,7 +69,7 @@ fn the_check_names_the_cause() {
 }
 
 #[test]
-fn old_keys_short_variables_and_the_tilde_count() {
+fn old_key_names_short_variable_names_and_tilde_paths_are_accepted() {
     let mut farm = LocalFarm::empty();
     farm.environment.push(("STRATAVORE_DB_PASSWORD".into(), "hunter2".into()));
     let file = "messaging: {rabbitmq: {exchange: new}}\ndocker:\n  rabbitmq: {host: mq, exchange: old}\n  prometheus: {port: 9}\n\

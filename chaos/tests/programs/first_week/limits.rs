@@ -14,7 +14,7 @@ use stratavore_proto::v1::{ReadLogsRequest, RunnerFilter, WatchRunnersRequest};
 use super::{farm, words};
 
 #[test]
-fn a_command_as_long_as_the_system_takes_runs_through_every_node_and_can_be_listed() {
+fn a_command_with_maximum_length_arguments_runs_through_every_node_and_can_be_listed() {
     let farm = Plan::default().nodes(3).start();
     farm.project("web");
     let long = "x".repeat(128 * 1024 - 1);
@@ -57,7 +57,7 @@ fn readers_of_logs_leave_room_for_terminals() {
 }
 
 #[test]
-fn a_watch_begins_with_the_live_ones_and_misses_no_end_between_two_connections() {
+fn a_watch_starts_with_live_runners_and_includes_those_that_ended_before_a_reconnect() {
     let farm = farm();
     let first_state = |ended_after_unix_ms| {
         api::runtime().block_on(async {
@@ -89,41 +89,43 @@ fn a_client_whose_output_nobody_reads_can_be_ended() {
     let clients = cases.map(|(line, signal)| {
         let client =
             farm.cli_command(&words(line)).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
-        let held = || rustix::io::ioctl_fionread(client.stdout.as_ref().unwrap()).unwrap();
+        let unread = || rustix::io::ioctl_fionread(client.stdout.as_ref().unwrap()).unwrap();
         let mut before = 0;
         eventually_true("a full pipe", SOON, || {
-            std::mem::replace(&mut before, held()) == before && before > 32 * 1024
+            std::mem::replace(&mut before, unread()) == before && before > 32 * 1024
         });
         processes::signal(client.id().try_into().unwrap(), signal);
         (client, signal)
     });
     for (mut client, signal) in clients {
-        let status = eventually("its end", SOON, || client.try_wait().unwrap().ok_or("it lives"));
+        let status =
+            eventually("the client to exit", SOON, || client.try_wait().unwrap().ok_or("still running"));
         assert_eq!(status.code(), Some(128 + signal.as_raw()));
     }
 }
 
 #[test]
-fn a_full_process_table_is_named_and_kill_still_works() {
+fn a_full_process_table_is_reported_and_kill_still_works() {
     let farm = farm();
     farm.running("web", &[], &["cat"]);
-    // The limit counts for the real user, and never for root; the effective one still reads the files.
-    let ordinary = if rustix::process::geteuid().is_root() {
+    // The process limit applies to the real user id and never to root. So change only the real user id: the effective
+    // one is still needed to read the files.
+    let drop_root = if rustix::process::geteuid().is_root() {
         "setpriv --ruid nobody --bounding-set=-sys_resource,-sys_admin"
     } else {
         "env"
     };
-    let crowded = |command: std::process::Command| {
+    let run_limited = |command: std::process::Command| {
         run(farm
             .command("env".as_ref())
-            .args(words(ordinary))
+            .args(words(drop_root))
             .args(["prlimit", "--nproc=1"])
             .arg(command.get_program())
             .args(command.get_args()))
     };
     for command in [farm.node_command(0, "run"), farm.agent_command(0), farm.bare_command(&["up"])] {
-        crowded(command).refused(1, &["limit of processes", "ulimit -u"]);
+        run_limited(command).refused(1, &["limit of processes", "ulimit -u"]);
     }
     let by_name = format!("localhost:{}", farm.ports().grpc);
-    crowded(farm.cli_command(&["--cluster", &by_name, "kill", "web-1"])).ok();
+    run_limited(farm.cli_command(&["--cluster", &by_name, "kill", "web-1"])).ok();
 }

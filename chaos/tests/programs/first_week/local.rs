@@ -9,7 +9,7 @@ use stratavore_chaos::ran::run;
 use super::words;
 
 #[test]
-fn what_was_removed_stays_down_and_a_purge_from_another_login_leaves_nothing() {
+fn removed_nodes_and_hosts_stay_down_and_a_purge_from_another_login_leaves_nothing() {
     let mut farm = LocalFarm::empty();
     let unset = ["CONTEXT", "CLUSTER", "OUTPUT", "DETACH_KEYS", "LOG_LEVEL", "DAEMON__GRPC_PORT"];
     farm.environment.extend(unset.map(|name| (format!("STRATAVORE_{name}").into(), "".into())));
@@ -24,7 +24,7 @@ fn what_was_removed_stays_down_and_a_purge_from_another_login_leaves_nothing() {
         farm.bare(&words(line)).ok();
     }
     let state = farm.path("home/.local/state/stratavore/local");
-    eventually_true("the supervisor to let both go", SOON, || {
+    eventually_true("the supervisor to stop restarting the removed node and agent", SOON, || {
         fs::read_to_string(state.join("logs/supervisor.log")).unwrap().matches("is not started again").count()
             == 2
     });

@@ -35,9 +35,9 @@ fn a_start_that_fails_says_why_and_where() {
         ("web -e PATH=/a:/b -- nope", "program_missing: nope is not on PATH=/a:/b"),
         ("web --workdir /no/where", "workdir_missing: cannot enter /no/where"),
     ] {
-        let person = farm.terminal(&words(line), 24, 200);
-        person.shows("has failed on host host-0");
-        person.shows(cause);
+        let terminal = farm.terminal(&words(line), 24, 200);
+        terminal.shows("has failed on host host-0");
+        terminal.shows(cause);
     }
 }
 
@@ -54,12 +54,12 @@ fn the_failed_filter_finds_runners_with_errors_without_changing_their_state() {
 }
 
 #[test]
-fn input_ends_when_asked_and_a_stray_control_string_hides_one_line() {
+fn stdin_none_gives_eof_and_an_unterminated_control_string_hides_only_the_rest_of_its_line() {
     let farm = farm();
     let script = "cat; printf 'a\\033Pb\\nc\\033_d\\n'; echo $COLORTERM";
     assert_eq!(output(&farm, &["--stdin", "none"], &["sh", "-c", script]), "a\nc\ntruecolor\n");
     let waiting = farm.running("web", &["--no-tty"], &["cat"]);
-    assert!(farm.cli(&["describe", &waiting]).ok().stdout.contains("may wait for input"));
+    assert!(farm.cli(&["describe", &waiting]).ok().stdout.contains("might be waiting for input"));
 }
 
 #[test]

@@ -16,17 +16,17 @@ fn both(farm: &LocalFarm, term: &str, before: &str, script: &str) -> [Tmux; 2] {
         farm.binaries().cli().display(),
         farm.admin_context().display()
     );
-    [launch.as_str(), ""].map(|way| {
-        let command = ["sh", "-c", &format!("{before}; exec {way} bash -c \"$0\""), script];
+    [launch.as_str(), ""].map(|launcher| {
+        let command = ["sh", "-c", &format!("{before}; exec {launcher} bash -c \"$0\""), script];
         Tmux::start(&farm.path("home"), term, &command, 24, 80).expect("tmux is installed")
     })
 }
 
 #[track_caller]
-fn same(terminals: &[Tmux; 2], last: &str) {
-    eventually("the same screen as without the product", SOON, || {
+fn same(terminals: &[Tmux; 2], expected: &str) {
+    eventually("the same screen as without Stratavore", SOON, || {
         let [ours, theirs] = terminals.each_ref().map(Tmux::grid);
-        if ours == theirs && theirs.to_string().contains(last) {
+        if ours == theirs && theirs.to_string().contains(expected) {
             Ok(())
         } else {
             Err(format!("{:?}\n{ours}\n{theirs}", ours.difference(&theirs)))
@@ -35,7 +35,7 @@ fn same(terminals: &[Tmux; 2], last: &str) {
 }
 
 #[test]
-fn six_kinds_of_terminal_show_what_they_show_without_the_product() {
+fn six_terminal_types_show_the_same_with_and_without_stratavore() {
     let farm = farm();
     let script = "tput clear; echo $TERM $COLORTERM $(tput colors); tput khome | cat -v; tput cup 3 9; tput setaf 3; tput smso; \
         echo a; tput sgr0; tput smul; echo b; tput rmul; echo ready; read -r word; echo \"${#word} $word\"; exec cat";
@@ -48,7 +48,7 @@ fn six_kinds_of_terminal_show_what_they_show_without_the_product() {
 }
 
 #[test]
-fn a_program_learns_that_the_terminal_is_light() {
+fn a_program_can_query_the_terminals_background_colour() {
     let farm = farm();
     let ask = "stty -echo; printf '\\e]11;?\\a'; read -rd $'\\a' answer; echo \"${answer#*;}\"; exec cat";
     let light = "tmux set window-style fg=#000000,bg=#ffffff";
@@ -79,7 +79,7 @@ fn a_paste_of_five_megabytes_arrives_whole() {
 }
 
 #[test]
-fn tables_fit_eighty_columns_and_watch_says_what_does_not() {
+fn tables_fit_eighty_columns_and_watch_counts_the_rows_that_do_not_fit() {
     let farm = farm();
     farm.cli(&words("launch web --count 30 --label nowhere=yes -- sleep 100000")).ok();
     for line in [

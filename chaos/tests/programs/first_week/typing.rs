@@ -10,7 +10,7 @@ use stratavore_chaos::ran::run;
 use super::{farm, utf16, words};
 
 #[test]
-fn each_typing_error_gets_its_own_answer_and_none_suggests_what_destroys() {
+fn each_typing_error_gets_a_specific_hint_and_no_hint_is_destructive() {
     let farm = farm();
     farm.running("web", &[], &["cat"]);
     for (line, code, answer) in [
@@ -55,7 +55,7 @@ fn a_hint_can_be_pasted_and_reaches_the_same_cluster() {
 }
 
 #[test]
-fn a_token_is_found_in_all_that_was_saved_with_it() {
+fn a_token_is_extracted_from_the_saved_output_of_token_create() {
     let farm = LocalFarm::start();
     let (file, create) = (farm.path("token"), || farm.cli(&words("token create --role host")).ok().stdout);
     for (name, saved) in
@@ -69,7 +69,7 @@ fn a_token_is_found_in_all_that_was_saved_with_it() {
 }
 
 #[test]
-fn a_missing_project_is_offered_and_the_picker_prefers_what_runs() {
+fn the_cli_offers_to_create_a_missing_project_and_the_picker_lists_running_runners_first() {
     let farm = LocalFarm::start();
     let mut undecided = farm.terminal(&["web"], 24, 80);
     undecided.shows("Create it");

@@ -65,7 +65,7 @@ fn row(id: &str) -> String {
 }
 
 #[test]
-fn i15_one_row_altered_deleted_or_exchanged_is_named() {
+fn i15_verify_identifies_an_altered_deleted_or_swapped_row() {
     let postgres = Postgres::start();
     let farm = Plan::default().configured(&postgres.configuration()).start();
     farm.project("demo");
@@ -103,7 +103,7 @@ fn exchanged(one: &str, other: &str) -> String {
 }
 
 #[test]
-fn i15_the_chain_goes_on_over_leaders_and_a_restore() {
+fn i15_the_audit_chain_continues_across_leader_changes_and_a_restore() {
     let postgres = Postgres::start();
     let mut farm = Plan::default().nodes(3).configured(&postgres.configuration()).start();
     farm.project("demo");
@@ -130,11 +130,12 @@ fn i15_the_chain_goes_on_over_leaders_and_a_restore() {
     eventually_true("the new branch to be projected", SOON, || ids(&postgres).last() == Some(&upto()));
     let (ran, checked) = verify(&farm);
     ran.ok();
-    // What was left by the restore stays in Postgres, and is part of the proof.
+    // The events that the restore abandoned stay in Postgres and are verified too.
     assert!(checked[1]["events"].as_u64() > checked[0]["events"].as_u64(), "{checked:?}");
-    let left = "(SELECT abandoned_after FROM projection_cursor WHERE state = 'abandoned')";
-    let left = format!("SELECT min(log_index) FROM events WHERE incarnation = 1 AND log_index > {left}");
-    let index = postgres.number(&left);
+    let restore_point = "(SELECT abandoned_after FROM projection_cursor WHERE state = 'abandoned')";
+    let first_abandoned =
+        format!("SELECT min(log_index) FROM events WHERE incarnation = 1 AND log_index > {restore_point}");
+    let index = postgres.number(&first_abandoned);
     postgres.sql(&format!(
         "{AS_ADMIN} UPDATE events SET reason = 'x' WHERE incarnation = 1 AND log_index = {index}"
     ));
@@ -143,16 +144,16 @@ fn i15_the_chain_goes_on_over_leaders_and_a_restore() {
 }
 
 #[test]
-fn i15_a_log_that_was_cut_verifies_and_a_gap_is_called_a_gap() {
+fn i15_a_trimmed_log_verifies_and_a_gap_is_reported_as_a_gap() {
     let keep = "history:\n  keep_events: 1024\n  recovery_window_seconds: 0\n";
     let mut farm = Plan::default().configured(keep).start();
     farm.project("demo");
     let oldest = farm.events()[0]["index"].as_u64();
     more_than_is_kept(&farm);
-    // The leader trims in its first seconds.
+    // Restart the node, because a new leader trims the event log within its first seconds.
     farm.stop_node_at(0);
     farm.start_node();
-    eventually_true("the event log to be cut", SOON, || farm.events()[0]["index"].as_u64() > oldest);
+    eventually_true("the event log to be trimmed", SOON, || farm.events()[0]["index"].as_u64() > oldest);
     let (ran, checked) = verify(&farm);
     ran.ok();
     assert!(checked.len() == 1 && checked[0]["intact"] == true, "{checked:?}");
@@ -202,10 +203,10 @@ fn requests_are_right(farm: &LocalFarm) {
     };
     let all = list(&[]);
     let quotas: Vec<_> = list(&["--verb", "set_quota"]);
-    let told: Vec<_> = quotas.iter().map(|one| (text(one, "arguments"), text(one, "outcome"))).collect();
+    let recorded: Vec<_> = quotas.iter().map(|one| (text(one, "arguments"), text(one, "outcome"))).collect();
     let quota =
         |project: &str, outcome: &str| (format!("project={project} max_runners=7"), outcome.to_owned());
-    assert_eq!(told, [quota("demo", "done"), quota("nothing", "refused")]);
+    assert_eq!(recorded, [quota("demo", "done"), quota("nothing", "refused")]);
     let of_demo =
         list(&["--actor", "admin", "--project", "demo", "--verb", "launch,set_quota", "--since", "1h"]);
     assert_eq!(of_demo.len(), 3, "{of_demo:?}");

@@ -22,7 +22,7 @@ fn launch_many(farm: &LocalFarm) -> Ran {
 fn fill(farm: &LocalFarm) -> Ran {
     farm.cli(&["hosts", "cordon", "host-0"]).ok();
     let refused = (0..20).map(|_| launch_many(farm)).find(|ran| ran.code != Some(0));
-    let refused = refused.expect("twenty thousand launches had room");
+    let refused = refused.expect("the backlog should be full before 20,000 launches");
     assert!(refused.code == Some(6) && refused.stderr.contains("history drop"), "{refused}");
     refused
 }
@@ -32,7 +32,7 @@ fn alarms(farm: &LocalFarm) -> String {
 }
 
 #[test]
-fn p26_with_postgres_away_launches_stop_before_events_are_lost_and_stops_go_on() {
+fn p26_with_postgres_down_launches_are_refused_before_events_are_lost_and_kill_still_works() {
     let mut postgres = Postgres::start();
     let farm = Plan::default().configured(&postgres.configuration()).configured(SMALL).start();
     farm.project("demo");
@@ -43,26 +43,26 @@ fn p26_with_postgres_away_launches_stop_before_events_are_lost_and_stops_go_on()
     assert!(refused.stderr.contains("Postgres does not have yet"), "{refused}");
     assert!(alarms(&farm).contains("history_backlog"), "{}", alarms(&farm));
     let is_alert = |event: &Value| event["type"] == "system.alert";
-    eventually_true("the alert to be an event", SOON, || farm.events().iter().any(is_alert));
+    eventually_true("the alert to appear in the event log", SOON, || farm.events().iter().any(is_alert));
     farm.cli(&["kill", &runner]).ok();
     farm.cli(&["kill", "--project", "demo", "--yes"]).ok();
     postgres.run();
     agrees_behind(&farm, &postgres, true);
     assert_eq!(postgres.number("SELECT count(*) FROM events WHERE type = 'history.gap'"), 0);
-    eventually("launches to be taken again", SOON, || {
+    eventually("launches to be accepted again", SOON, || {
         let ran = farm.cli(&["launch", "demo", "--detach", "--", "true"]);
         if ran.code == Some(0) { Ok(()) } else { Err(ran) }
     });
 }
 
 #[test]
-fn p26_only_a_person_gives_events_up_and_postgres_says_where_they_are_missing() {
+fn p26_events_are_dropped_only_on_request_and_postgres_records_the_gap() {
     let mut postgres = Postgres::start();
     let farm = Plan::default().configured(&postgres.configuration()).configured(SMALL).start();
     farm.project("demo");
-    eventually("a drop to find nothing", SOON, || {
+    eventually("`history drop` to have nothing to drop", SOON, || {
         let early = farm.cli(&["history", "drop", "--yes"]).ok();
-        if early.stderr.contains("nothing was given up") { Ok(()) } else { Err(early) }
+        if early.stderr.contains("no events were dropped") { Ok(()) } else { Err(early) }
     });
     agrees_in_sql(&farm, &postgres);
     postgres.kill9();
@@ -70,17 +70,19 @@ fn p26_only_a_person_gives_events_up_and_postgres_says_where_they_are_missing() 
     let dropped = farm.cli(&["history", "drop", "--yes"]).ok();
     assert!(dropped.stderr.contains("events were dropped up to"), "{dropped}");
     launch_many(&farm).ok();
-    let by = farm.events().into_iter().find(|event| event["type"] == "history.dropped");
-    assert!(by.is_some_and(|event| event["reason"].as_str().unwrap().contains("were given up")));
+    let drop_event = farm.events().into_iter().find(|event| event["type"] == "history.dropped");
+    assert!(drop_event.is_some_and(|event| event["reason"].as_str().unwrap().contains("were given up")));
     postgres.run();
-    eventually_true("a gap row, without anybody asking", SOON, || {
+    eventually_true("a gap row to be written automatically", SOON, || {
         postgres.try_sql("SELECT count(*) FROM events WHERE type = 'history.gap'").stdout.trim() == "1"
     });
-    eventually("the rest of the log to be there", SOON, || {
+    eventually("the rest of the log to reach Postgres", SOON, || {
         let newest = farm.events().last().map(|event| event["index"].to_string()).unwrap_or_default();
         let rows = postgres.sql("SELECT max(log_index) FROM events");
         if rows == [newest.as_str()] { Ok(()) } else { Err(format!("{rows:?}, not {newest}")) }
     });
     let runners = farm.runners().len() as u64;
-    eventually_true("every runner", SOON, || postgres.number("SELECT count(*) FROM runners") == runners);
+    eventually_true("every runner to be in Postgres", SOON, || {
+        postgres.number("SELECT count(*) FROM runners") == runners
+    });
 }

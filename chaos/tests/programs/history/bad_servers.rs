@@ -27,8 +27,8 @@ fn says(sections: &str, component: &str, message: &str) {
     let mut check = farm.command(&farm.binaries().node());
     let check = run(check.arg("--config-check").arg("--config").arg(farm.configuration()));
     assert!(check.code == Some(2) && check.stderr.contains(message), "{check}");
-    for said in [log(&farm), health.stdout, test.stderr, check.stderr] {
-        assert!(!said.contains(PASSWORD) && !said.contains("not-the-password"), "{said}");
+    for output in [log(&farm), health.stdout, test.stderr, check.stderr] {
+        assert!(!output.contains(PASSWORD) && !output.contains("not-the-password"), "{output}");
     }
 }
 
@@ -50,13 +50,13 @@ fn each_postgres_problem_is_reported() {
     );
     postgres.sql("CREATE DATABASE latin OWNER stratavore ENCODING 'LATIN1' TEMPLATE template0");
     says(&right.replace("stratavore_state", "latin"), "database", "has the encoding LATIN1");
-    let verified = format!("{right}    tls: require\n");
-    says(&verified, "database", "no TLS with Postgres");
+    let tls_required = format!("{right}    tls: require\n");
+    says(&tls_required, "database", "no TLS with Postgres");
     postgres.sql("REVOKE CREATE ON SCHEMA public FROM public, pg_database_owner");
-    says(&right, "database", "may not do that in database stratavore_state");
+    says(&right, "database", "lacks a privilege in database stratavore_state");
     postgres.sql("GRANT CREATE ON SCHEMA public TO pg_database_owner");
     postgres.demand_tls();
-    says(&right, "database", "database.postgresql.tls: require if it wants encryption");
+    says(&right, "database", "database.postgresql.tls: require if the server demands encryption");
     postgres.stop();
     says(&right, "database", "no Postgres server at 127.0.0.1");
 }
@@ -109,13 +109,13 @@ fn each_rabbitmq_problem_is_reported() {
     let postgres = Postgres::start();
     let rabbitmq = SharedRabbitmq::start();
     let database = postgres.configuration();
-    let again = |messaging: &str| {
-        // Each farm is a cluster of its own, and a database holds the history of one.
+    let with_empty_db = |messaging: &str| {
+        // Each call of `says` starts a new cluster, and a database can hold the history of only one cluster.
         postgres.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION stratavore");
         format!("{database}{messaging}")
     };
     let right = rabbitmq.configuration();
-    let wrong = again(&right.replace(PASSWORD, "not-the-password"));
+    let wrong = with_empty_db(&right.replace(PASSWORD, "not-the-password"));
     says(&wrong, "messaging", "or the password");
     says(
         &right.replace("127.0.0.1", &format!("amqp://u:{PASSWORD}@127.0.0.1")),
@@ -123,15 +123,15 @@ fn each_rabbitmq_problem_is_reported() {
         "more than a host name",
     );
     let elsewhere = Vhost { name: "nowhere".to_owned(), ..rabbitmq.clone() };
-    says(&again(&elsewhere.configuration()), "messaging", "into vhost nowhere");
+    says(&with_empty_db(&elsewhere.configuration()), "messaging", "into vhost nowhere");
     says(
-        &again(&format!("{right}    tls: true\n")),
+        &with_empty_db(&format!("{right}    tls: true\n")),
         "messaging",
         "correct messaging.rabbitmq.host, .port and .tls",
     );
     let closed = Vhost { name: CLOSED.to_owned(), ..rabbitmq.clone() };
-    says(&again(&closed.configuration()), "messaging", "lacks a permission");
+    says(&with_empty_db(&closed.configuration()), "messaging", "lacks a permission");
     let ports = Ports::free();
-    let nobody = Vhost { port: ports.grpc, ..rabbitmq.clone() };
-    says(&again(&nobody.configuration()), "messaging", "no RabbitMQ broker at 127.0.0.1");
+    let no_broker = Vhost { port: ports.grpc, ..rabbitmq.clone() };
+    says(&with_empty_db(&no_broker.configuration()), "messaging", "no RabbitMQ broker at 127.0.0.1");
 }

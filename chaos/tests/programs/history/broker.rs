@@ -42,8 +42,10 @@ fn p28_unroutable_messages_block_nothing_and_can_be_replayed() {
         farm.cli(&["launch", "demo", "--count", "30", "--detach", "--", "true"]).ok();
         gets(&ends, 30, "runner.stopped.demo");
         if let Some(postgres) = &postgres {
-            eventually_true("every mark", SOON, || postgres.number(WAITING) == 0);
-            // Many come back at once: none may be taken for another.
+            eventually_true("every message to be marked as delivered", SOON, || {
+                postgres.number(WAITING) == 0
+            });
+            // The broker returns many unroutable messages at once. Each result must be recorded on the right row.
             let marks =
                 "SELECT DISTINCT routing_key = 'runner.stopped.demo', last_error FROM outbox ORDER BY 1";
             assert_eq!(postgres.sql(marks), ["f\tunrouted", "t\t"]);
@@ -55,14 +57,14 @@ fn p28_unroutable_messages_block_nothing_and_can_be_replayed() {
         gets(&late, 30, "runner.launched.demo");
         farm.cli(&["history", "replay", "--queue", "late"]).ok();
         consumer_has_everything(&farm, &late);
-        assert_eq!(ends.seen().len(), 30, "a replay is for one queue");
+        assert_eq!(ends.seen().len(), 30, "a replay must reach only the named queue");
         assert!(ends.seen().iter().all(|message| late.seen().contains(message)));
         farm.cli(&["history", "replay", "--queue", "lat"]).says(&["there is no queue \"lat\""]);
     }
 }
 
 #[test]
-fn p28_a_full_queue_silences_no_other_and_rows_that_are_set_back_go_out_again() {
+fn p28_a_full_queue_blocks_no_other_and_rows_reset_to_undelivered_are_published_again() {
     let stage = Stage::start(Plan::default());
     stage.rabbitmq.bind_tiny_queue("tiny");
     stage.farm.project("demo");
@@ -80,14 +82,14 @@ fn p28_a_full_queue_silences_no_other_and_rows_that_are_set_back_go_out_again() 
 }
 
 #[test]
-fn p28_a_deleted_exchange_is_made_again() {
+fn p28_a_deleted_exchange_is_recreated() {
     let stage = Stage::start(Plan::default().agents(0));
     stage.farm.project("demo");
     stage.agrees();
     stage.rabbitmq.delete_exchange();
     set_quota(&stage.farm, 1);
-    // Its bindings went with it.
-    eventually_true("the message to find the new exchange", SOON, || {
+    // Deleting the exchange also deleted its bindings, so the message matches no queue.
+    eventually_true("the message to reach the new exchange", SOON, || {
         stage.postgres.number("SELECT count(*) FROM outbox WHERE last_error = 'unrouted'") == 1
     });
     stage.farm.cli(&["history", "replay", "--queue", "everything", "--type", "quota.set"]).ok();
@@ -96,16 +98,17 @@ fn p28_a_deleted_exchange_is_made_again() {
 
 #[test]
 fn p28_messaging_begins_when_it_is_switched_on_and_a_leader_without_it_loses_nothing() {
-    // Whether there is a Postgres before messaging, and with it.
-    for (before, with) in [(true, true), (false, true), (false, false)] {
-        let (postgres, rabbitmq) = (with.then(Postgres::start), SharedRabbitmq::start());
+    // Whether Postgres is configured before messaging is switched on, and afterwards.
+    for (postgres_before, postgres_after) in [(true, true), (false, true), (false, false)] {
+        let (postgres, rabbitmq) = (postgres_after.then(Postgres::start), SharedRabbitmq::start());
         let consumer = Consumer::start(&rabbitmq, "quotas", "quota.#");
         let database = postgres.as_ref().map(Postgres::configuration).unwrap_or_default();
         let both = database.clone() + &rabbitmq.configuration();
-        let mut farm = Plan::default().agents(0).configured(if before { &database } else { "" }).start();
+        let mut farm =
+            Plan::default().agents(0).configured(if postgres_before { &database } else { "" }).start();
         farm.project("demo");
         set_quota(&farm, 1);
-        postgres.iter().filter(|_| before).for_each(|postgres| agrees_in_sql(&farm, postgres));
+        postgres.iter().filter(|_| postgres_before).for_each(|postgres| agrees_in_sql(&farm, postgres));
         reconfigure(&mut farm, &both);
         set_quota(&farm, 2);
         gets(&consumer, 1, "quota.set.demo");

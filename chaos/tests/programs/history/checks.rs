@@ -14,7 +14,7 @@ use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, Rabbitmq, Seen, S
 /// The time allowed for Postgres and RabbitMQ to catch up after an outage. It is generous because test machines stall.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(90);
 
-/// Longer than a test, so that a clone of the cluster, which no host talks to, declares no host dead.
+/// A lease that outlasts the test, so that a clone of the cluster, which no host talks to, declares no host dead.
 pub(crate) const PATIENT: Lease =
     Lease { ttl_ms: 120_000, renew_ms: 2_000, kill_grace_ms: 3_000, hold_ms: 300_000 };
 
@@ -61,9 +61,9 @@ impl<B: Deref<Target = Vhost>> Stage<B> {
     pub(crate) fn agrees(&self) {
         agrees_in_sql(&self.farm, &self.postgres);
         consumer_has_everything(&self.farm, &self.consumer);
-        eventually("every message to be marked", CAUGHT_UP_WITHIN, || {
+        eventually("every message to be marked as delivered", CAUGHT_UP_WITHIN, || {
             let left = self.postgres.number("SELECT count(*) FROM outbox WHERE delivered = false");
-            if left == 0 { Ok(()) } else { Err(format!("{left} are not")) }
+            if left == 0 { Ok(()) } else { Err(format!("{left} are undelivered")) }
         });
         no_log_has_the_password(&self.farm);
     }
@@ -85,7 +85,7 @@ pub(crate) fn more_than_is_kept(farm: &LocalFarm) {
     farm.write_entries(|| batches.next().is_none());
 }
 
-/// An event in a form common to the log and SQL: id, type, project, runner, epoch, host, actor and reason are compared in full.
+/// Formats an event of the log like a row of [`OF_SQL`], so that the two can be compared.
 fn of_log(event: &Value) -> String {
     let field = |name: &str| event[name].as_str().unwrap_or_default().to_owned();
     ["id", "type", "project", "runner", "epoch", "host", "reason"].map(field).join("\t")
@@ -101,31 +101,31 @@ pub(crate) fn agrees_in_sql(farm: &LocalFarm, postgres: &Postgres) {
     agrees_behind(farm, postgres, false);
 }
 
-/// Like [`agrees_in_sql`]. If `cut` is set, the log may lack old events that Postgres has.
+/// Like [`agrees_in_sql`]. If `trimmed` is set, the log may lack old events that Postgres has.
 #[track_caller]
-pub(crate) fn agrees_behind(farm: &LocalFarm, postgres: &Postgres, cut: bool) {
+pub(crate) fn agrees_behind(farm: &LocalFarm, postgres: &Postgres, trimmed: bool) {
     eventually("Postgres to hold the whole log", CAUGHT_UP_WITHIN, || {
         let log: Vec<String> = farm.events().iter().map(of_log).collect();
         // There are no tables until the leader first writes.
-        let asked = postgres.try_sql(OF_SQL);
-        if asked.code != Some(0) {
-            return Err(asked.stderr);
+        let query = postgres.try_sql(OF_SQL);
+        if query.code != Some(0) {
+            return Err(query.stderr);
         }
-        let rows: Vec<String> = asked.stdout.lines().map(str::to_owned).collect();
+        let rows: Vec<String> = query.stdout.lines().map(str::to_owned).collect();
         let mut distinct: BTreeSet<&String> = BTreeSet::new();
         if let Some(twice) = rows.iter().find(|row| !distinct.insert(row)) {
-            panic!("a row stands twice: {twice}");
+            panic!("duplicate row: {twice}");
         }
-        let is_there = if cut { rows.ends_with(&log) } else { log == rows };
-        if is_there { Ok(()) } else { Err(difference(&log, &rows)) }
+        let agrees = if trimmed { rows.ends_with(&log) } else { log == rows };
+        if agrees { Ok(()) } else { Err(difference(&log, &rows)) }
     });
-    eventually("the tables to be the state", CAUGHT_UP_WITHIN, || {
+    eventually("the tables to match the cluster's state", CAUGHT_UP_WITHIN, || {
         let state = export(farm, &[])?;
         let (runners, projects) =
             (of_table(&state, "runners", runner), of_table(&state, "projects", project));
         let mut rows = postgres.sql(RUNNERS);
         rows.sort();
-        // Still the same index: what was read from Postgres meanwhile is compared with that state and no other.
+        // Retry if the applied index has changed, because the rows just read could then belong to a newer state.
         export(farm, &["--at", &state["applied_index"].to_string()])?;
         if runners != rows {
             return Err(difference(&runners, &rows));
@@ -166,9 +166,9 @@ fn runner(row: &Value) -> String {
     let by = row["created_by"].as_object().and_then(|by| by.iter().next());
     let by = by.map(|(role, name)| format!("{}/{}", role.to_lowercase(), cell(name))).unwrap_or_default();
     let fields = ["id", "name", "project"].map(|name| cell(&row[name]));
-    let ends = [&row["epoch"], &row["host"], &row["reason"], &row["exit"]["code"], &row["exit"]["signal"]];
+    let details = [&row["epoch"], &row["host"], &row["reason"], &row["exit"]["code"], &row["exit"]["signal"]];
     let times = ["created_at", "started_at", "ended_at"].map(|name| cell(&row[name]));
-    let middle = ends.map(cell);
+    let middle = details.map(cell);
     let all =
         fields.into_iter().chain([state]).chain(middle).chain([cell(&row["restarts"]), by]).chain(times);
     all.collect::<Vec<_>>().join("\t")
@@ -243,14 +243,14 @@ pub(crate) fn health_says(farm: &LocalFarm, part: &str, words: &str) -> Ran {
     })
 }
 
-/// `stratavored --config-check` of these sections.
+/// Runs `stratavored --config-check` on a configuration file with these sections.
 pub(crate) fn config_check(sections: &str) -> Ran {
     let farm = LocalFarm::empty();
     std::fs::write(farm.configuration(), sections).expect("write the configuration");
     run(farm.command(&farm.binaries().node()).args(["--config-check", "--config"]).arg(farm.configuration()))
 }
 
-/// Starts the only node again with these sections.
+/// Restarts the only node with these configuration sections.
 #[track_caller]
 pub(crate) fn reconfigure(farm: &mut LocalFarm, sections: &str) {
     farm.stop_node_at(0);

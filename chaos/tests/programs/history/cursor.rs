@@ -34,18 +34,18 @@ fn p27_enabling_postgres_later_copies_the_retained_events() {
 }
 
 #[test]
-fn p27_a_cursor_that_somebody_moved_back_rewinds_and_one_from_elsewhere_stops() {
+fn p27_projection_resumes_from_a_rewound_cursor_and_stops_at_an_unknown_one() {
     let postgres = Postgres::start();
     let mut farm = Plan::default().configured(&postgres.configuration()).start();
     farm.project("demo");
     launches(&farm, 3);
     agrees_in_sql(&farm, &postgres);
-    // As after a recovery of the database to an earlier time: rows and cursor are older, together.
-    let some = postgres.sql(
+    // Simulate a point-in-time recovery of the database: move both the rows and the cursor back to an earlier event.
+    let earlier = postgres.sql(
         "SELECT incarnation || ' ' || log_index || ' ' || ordinal FROM events WHERE log_index < \
          (SELECT min(log_index) FROM events WHERE runner IS NOT NULL) ORDER BY log_index DESC, ordinal DESC LIMIT 1",
     );
-    let parts: Vec<&str> = some[0].split(' ').collect();
+    let parts: Vec<&str> = earlier[0].split(' ').collect();
     let (incarnation, index, ordinal) = (parts[0], parts[1], parts[2]);
     postgres.sql(&format!(
         "SET session_replication_role = replica; \
@@ -58,13 +58,13 @@ fn p27_a_cursor_that_somebody_moved_back_rewinds_and_one_from_elsewhere_stops() 
     postgres.sql("UPDATE projection_cursor SET at_ordinal = 77");
     log_says(&farm, "which this cluster's history does not have");
     launches(&farm, 1);
-    // Stopped means stopped: nothing was skipped, nothing was written.
+    // The projection has stopped, so the new events must not move the cursor.
     assert_eq!(postgres.number("SELECT at_ordinal FROM projection_cursor"), 77);
     farm.kill_node();
 }
 
 #[test]
-fn p27_an_audit_head_that_is_not_on_our_history_stops_until_somebody_decides() {
+fn p27_a_mismatched_audit_hash_stops_the_projection_until_a_rebuild() {
     let postgres = Postgres::start();
     let mut farm = Plan::default().configured(&postgres.configuration()).start();
     farm.project("demo");
@@ -102,14 +102,14 @@ fn p27_of_two_leaders_only_the_first_to_write_continues() {
 }
 
 #[test]
-fn p27_a_restore_marks_what_it_left_event_by_event() {
+fn p27_a_restore_marks_exactly_the_events_it_abandoned() {
     let postgres = Postgres::start();
     let mut farm = Plan::default().configured(&postgres.configuration()).start();
     farm.project("demo");
     launches(&farm, 2);
     let file = farm.path("backup");
     farm.cli(&["cluster", "snapshot", &file.to_string_lossy()]).ok();
-    // The very next entries are the ones that only the old branch has.
+    // The restore will undo these changes, which directly follow the backup in the log.
     for quota in ["201", "202", "203", "204", "205"] {
         farm.cli(&["quotas", "set", "demo", "max-runners", quota]).ok();
     }
@@ -121,7 +121,7 @@ fn p27_a_restore_marks_what_it_left_event_by_event() {
     farm.start_node();
     farm.cli(&["quotas", "set", "demo", "max-runners", "206"]).ok();
     let ids = |rows: Vec<String>| rows.join(" ");
-    eventually("Postgres to show the branch that the cluster lives on", SOON, || {
+    eventually("Postgres to show the cluster's current branch", SOON, || {
         let log = ids(farm.events().iter().map(|event| text(event, "id")).collect());
         let shown = ids(postgres.sql(
             "SELECT incarnation || '.' || log_index || '.' || ordinal FROM current_events \
@@ -129,17 +129,18 @@ fn p27_a_restore_marks_what_it_left_event_by_event() {
         ));
         if log == shown { Ok(()) } else { Err(format!("{log}\n{shown}")) }
     });
-    let left = "SELECT count(*) FROM events WHERE verb = 'set_quota' AND arguments LIKE '%max_runners=20%'";
-    assert_eq!(postgres.number(left), 6, "what was left is still there");
+    let quota_events =
+        "SELECT count(*) FROM events WHERE verb = 'set_quota' AND arguments LIKE '%max_runners=20%'";
+    assert_eq!(postgres.number(quota_events), 6, "the abandoned events must still be in the table");
     assert!(postgres.number("SELECT count(*) FROM events") > before);
     assert_eq!(postgres.sql("SELECT max_runners FROM projects"), ["206"]);
     farm.cli(&["audit", "verify"]).ok();
 }
 
 #[test]
-fn p27_trimmed_past_the_cursor_it_stops_and_a_rebuild_leaves_a_gap_row() {
+fn p27_projection_stops_if_the_log_is_trimmed_past_the_cursor_and_a_rebuild_leaves_a_gap_row() {
     let postgres = Postgres::start();
-    // Postgres is switched on, off and on again: meanwhile the embedded retention cuts.
+    // Postgres is switched on, off and on again. While it is off, the cluster trims its own event log.
     let keep = "history:\n  keep_events: 1024\n  recovery_window_seconds: 0\n";
     let mut farm = Plan::default().configured(&postgres.configuration()).configured(keep).start();
     farm.project("demo");
@@ -148,15 +149,15 @@ fn p27_trimmed_past_the_cursor_it_stops_and_a_rebuild_leaves_a_gap_row() {
     std::fs::write(farm.configuration(), keep).unwrap();
     farm.stop_node_at(0);
     farm.start_node();
-    // P26: events destined for Postgres are kept for it until an operator says otherwise.
-    let said = farm.cli(&["history", "drop", "--yes"]).ok();
-    assert!(said.stderr.contains("the log forgets the oldest by itself"), "{said}");
+    // P26: events destined for Postgres are kept for it until an operator drops them.
+    let dropped = farm.cli(&["history", "drop", "--yes"]).ok();
+    assert!(dropped.stderr.contains("the event log deletes the oldest ones by itself"), "{dropped}");
     let oldest = farm.events()[0]["index"].as_u64();
     more_than_is_kept(&farm);
-    // The leader trims in its first seconds.
+    // Restart the node, because a new leader trims the event log within its first seconds.
     farm.stop_node_at(0);
     farm.start_node();
-    eventually_true("the event log to be cut", SOON, || farm.events()[0]["index"].as_u64() > oldest);
+    eventually_true("the event log to be trimmed", SOON, || farm.events()[0]["index"].as_u64() > oldest);
     std::fs::write(farm.configuration(), format!("{}{keep}", postgres.configuration())).unwrap();
     farm.stop_node_at(0);
     farm.start_node();

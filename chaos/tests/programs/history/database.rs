@@ -44,7 +44,7 @@ fn everything_works_through_pgbouncer_in_transaction_mode() {
 }
 
 #[test]
-fn certificates_are_checked_as_far_as_is_asked_and_version_1_is_named() {
+fn certificates_are_checked_according_to_the_tls_mode_and_x509_v1_is_reported() {
     let (mut postgres, ours, other) = (Postgres::start(), Authority::create(), Authority::create());
     let base = postgres.configuration();
     let check = |mode: &str, ca: &str| config_check(&format!("{base}    tls: {mode}\n{ca}"));
@@ -62,7 +62,9 @@ fn certificates_are_checked_as_far_as_is_asked_and_version_1_is_named() {
     health_says(&farm, "database", "X.509 v1").ok();
     assert_eq!(log(&farm).matches("going on without TLS").count(), 1);
     postgres.demand_tls();
-    eventually_true("the certificate to be blamed", SOON, || check("prefer", "").stderr.contains("X.509 v1"));
+    eventually_true("the error to mention the certificate", SOON, || {
+        check("prefer", "").stderr.contains("X.509 v1")
+    });
 }
 
 fn log(farm: &LocalFarm) -> String {
@@ -71,7 +73,7 @@ fn log(farm: &LocalFarm) -> String {
 
 /// This test uses a fake server, because a real one cannot be stopped exactly after the login.
 #[test]
-fn a_server_that_falls_silent_after_the_login_is_given_up() {
+fn a_server_that_stops_answering_after_the_login_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let farm = Plan::default()
@@ -86,10 +88,10 @@ fn a_server_that_falls_silent_after_the_login_is_given_up() {
 }
 
 #[test]
-fn months_are_made_ahead_beside_a_reader_and_again_after_a_detach() {
+fn monthly_partitions_are_created_in_advance_despite_a_reader_and_again_after_a_detach() {
     let (postgres, mut farm) = start();
     let months = || {
-        eventually("this month and the next", SOON, || {
+        eventually("partitions for this month and the next", SOON, || {
             let names = postgres
                 .sql("SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = 'events'::regclass");
             if names.len() >= 2 { Ok(names) } else { Err(names.join(" ")) }
@@ -108,11 +110,11 @@ fn months_are_made_ahead_beside_a_reader_and_again_after_a_detach() {
     ));
     reconfigure(&mut farm, &postgres.configuration());
     farm.cli(&["test", "database"]).exits(1).says(&["role \"postgres\" owns", "owner to"]);
-    eventually_true("an alarm ahead of time", SOON, || {
+    eventually_true("an alarm before the partitions run out", SOON, || {
         farm.cli(&["status", "-o", "json"]).stdout.contains("will stop")
     });
     set_quota(&farm, 2);
-    eventually_true("this month to go on", SOON, || {
+    eventually_true("events to still be written to this month's partition", SOON, || {
         postgres.number("SELECT count(*) FROM events WHERE type = 'quota.set'") == 2
     });
 }
@@ -126,18 +128,18 @@ fn a_new_schema_a_lock_and_failing_writes_hide_no_event() {
     agrees_in_sql(&farm, &postgres);
     assert_eq!(postgres.number("SELECT count(*) FROM pg_tables WHERE schemaname = 'stratavore'"), 0);
 
-    let index = postgres.hold("events", "SHARE");
+    let lock = postgres.hold("events", "SHARE");
     set_quota(&farm, 77);
     assert!(farm.cli(&["audit", "list"]).ok().stdout.contains("max_runners=77"));
     assert_eq!(farm.cli(&["history", "-o", "json"]).ok().json_lines(), farm.events());
-    postgres.release(index);
+    postgres.release(lock);
     agrees_in_sql(&farm, &postgres);
 
     postgres.sql("ALTER TABLE projects ADD CONSTRAINT small CHECK (max_runners < 99)");
     let began = Instant::now();
     set_quota(&farm, 99);
     eventually_true("seven attempts", SOON, || postgres.log().matches("violates check").count() >= 7);
-    assert!(began.elapsed().as_secs() >= 6, "the pauses did not grow");
+    assert!(began.elapsed().as_secs() >= 6, "the delay between retries did not grow");
     assert_eq!(log(&farm).matches("violates check").count(), 1);
     postgres.sql("ALTER TABLE projects DROP CONSTRAINT small");
     agrees_in_sql(&farm, &postgres);
@@ -155,7 +157,7 @@ fn p27_of_two_clusters_that_begin_together_one_gets_the_database() {
         postgres.number("SELECT count(*) FROM pg_locks WHERE NOT granted") == 2
     });
     postgres.release(held);
-    eventually_true("one to give way", SOON, || {
+    eventually_true("one cluster to find the database taken", SOON, || {
         farms.iter().any(|farm| log(farm).contains("holds the history of cluster"))
     });
     assert_eq!(postgres.number("SELECT count(*) FROM projection_cursor"), 1);

@@ -34,7 +34,7 @@ fn cursor_is_at_the_end(farm: &LocalFarm) {
 }
 
 #[test]
-fn p28_without_postgres_every_message_arrives_through_any_death() {
+fn p28_without_postgres_every_message_arrives_despite_leader_and_broker_failures() {
     let mut stage = start(Rabbitmq::start(), Plan::default().nodes(3));
     launches(&stage.farm, 3);
     consumer_has_everything(&stage.farm, &stage.consumer);
@@ -56,7 +56,7 @@ fn p28_without_postgres_every_message_arrives_through_any_death() {
 }
 
 #[test]
-fn p28_without_postgres_a_restart_goes_on_behind_the_cursor() {
+fn p28_without_postgres_publishing_resumes_from_the_cursor_after_a_restart() {
     let mut stage = start(SharedRabbitmq::start(), Plan::default());
     launches(&stage.farm, 5);
     consumer_has_everything(&stage.farm, &stage.consumer);
@@ -67,8 +67,12 @@ fn p28_without_postgres_a_restart_goes_on_behind_the_cursor() {
     stage.farm.start_node();
     launches(&stage.farm, 2);
     consumer_has_everything(&stage.farm, &stage.consumer);
-    assert_eq!(stage.consumer.seen().len(), stage.farm.events().len(), "what was confirmed went out again");
-    // An idle cluster writes nothing: the cursor follows its events and not itself.
+    assert_eq!(
+        stage.consumer.seen().len(),
+        stage.farm.events().len(),
+        "confirmed messages were published again"
+    );
+    // An idle cluster writes nothing: saving the cursor must not trigger another cursor update.
     cursor_is_at_the_end(&stage.farm);
     let index = || stage.farm.cli(&["cluster", "export"]).ok().json()["applied_index"].as_u64();
     let at = index();
@@ -97,7 +101,7 @@ fn p28_without_postgres_a_node_may_die_between_any_two_steps() {
 }
 
 #[test]
-fn heartbeats_of_runners_are_published_when_asked_for_and_are_no_events() {
+fn runner_heartbeats_are_published_when_enabled_and_are_not_logged_as_events() {
     let rabbitmq = SharedRabbitmq::start();
     let beats = Consumer::start(&rabbitmq, "beats", "runner.heartbeat.*");
     let configuration = format!(
@@ -122,7 +126,7 @@ fn health_says_when_the_leader_lacks_a_setting_that_another_node_has() {
     let mut farm = Plan::default().agents(0).start();
     std::fs::write(farm.configuration(), rabbitmq.configuration()).unwrap();
     let other = farm.add_node();
-    eventually("the difference to be named", SOON, || {
+    eventually("health to report the difference", SOON, || {
         let ran = farm.cli_through(other, &["health", "messaging"]);
         if ran.code == Some(1) && ran.stdout.contains("the leader does not") { Ok(()) } else { Err(ran) }
     });

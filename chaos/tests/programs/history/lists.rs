@@ -6,25 +6,26 @@ use stratavore_chaos::services::Postgres;
 use super::checks::{agrees_in_sql, launches, set_quota};
 
 #[test]
-fn names_are_found_and_typing_errors_are_named() {
+fn filters_accept_names_and_report_typing_errors() {
     for postgres in [None, Some(Postgres::start())] {
         let farm = Plan::default()
             .configured(&postgres.as_ref().map(Postgres::configuration).unwrap_or_default())
             .start();
         farm.project("demo");
         launches(&farm, 2);
-        let of = |runner: &str| farm.cli(&["history", "--runner", runner, "-o", "json"]).ok().json_lines();
+        let events_of =
+            |runner: &str| farm.cli(&["history", "--runner", runner, "-o", "json"]).ok().json_lines();
         if let Some(postgres) = &postgres {
             agrees_in_sql(&farm, postgres);
             postgres.sql("UPDATE runners SET name = 'only-in-postgres' WHERE name = 'demo-2'");
-            assert_eq!(of("only-in-postgres"), of("demo-2"));
+            assert_eq!(events_of("only-in-postgres"), events_of("demo-2"));
         }
-        let events = of("demo-1");
+        let events = events_of("demo-1");
         assert!(
             events.len() >= 3 && events.iter().all(|event| event["runner_name"] == "demo-1"),
             "{events:?}"
         );
-        assert_eq!(of(&text(&events[0], "runner")[..7]), events);
+        assert_eq!(events_of(&text(&events[0], "runner")[..7]), events);
         farm.cli(&["history", "--runner", "demo-9"]).refused(3, &["no runner"]);
         farm.cli(&["history", "--project", "dmeo"]).refused(3, &["no project"]);
         farm.cli(&["audit", "list", "--project", "dmeo"]).refused(3, &["no project"]);
@@ -63,7 +64,7 @@ fn a_filter_finds_its_events_beyond_fifty_thousand_others() {
     farm.project("early");
     farm.project("demo");
     set_quota(&farm, 1);
-    // A runner that waits for its quota is two events.
+    // A runner that waits for its quota creates two events.
     for _ in 0..26 {
         farm.cli(&["launch", "demo", "--count", "1000", "--detach", "--", "true"]).ok();
     }

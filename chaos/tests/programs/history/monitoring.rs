@@ -28,7 +28,7 @@ fn values_of<'a>(key: &'static str) -> impl Iterator<Item = &'a str> {
 }
 
 #[test]
-fn every_query_parses_and_names_what_a_node_exports() {
+fn every_query_parses_and_uses_only_metrics_that_a_node_exports() {
     let stage = Stage::start(Plan::default());
     stage.farm.project("demo");
     stage.launches(1);
@@ -46,7 +46,9 @@ fn every_query_parses_and_names_what_a_node_exports() {
     let words = words
         .flat_map(|query| query.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter)));
     let names: Vec<_> = words
-        .filter(|word| word.contains("stratavore_") && values_of("record: ").all(|made| made != *word))
+        .filter(|word| {
+            word.contains("stratavore_") && values_of("record: ").all(|recorded| recorded != *word)
+        })
         .collect();
     eventually("every metric to be exported", SOON, || {
         let (_, scrape) =

@@ -12,13 +12,14 @@ use super::checks::{PATIENT, Stage};
 const CONFIRMED: &str = "stratavore_outbox_published_total{result=\"confirmed\"}";
 
 #[test]
-fn everything_is_in_postgres_once_and_at_the_consumer_in_order() {
+fn every_event_reaches_postgres_once_and_the_consumer_in_order() {
     let stage = Stage::start(Plan::default());
     stage.farm.project("demo");
     stage.launches(5);
     stage.agrees();
     let seen = stage.consumer.seen();
-    let started = seen.iter().find(|message| message.key == "runner.started.demo").expect("a start");
+    let started =
+        seen.iter().find(|message| message.key == "runner.started.demo").expect("a runner.started message");
     for (name, value) in
         [("cloudEvents:specversion", "1.0"), ("cloudEvents:type", "dev.stratavore.runner.started.v1")]
     {
@@ -84,7 +85,7 @@ fn a_stopped_broker_gets_every_message_later() {
 }
 
 #[test]
-fn with_both_servers_away_the_cluster_works_and_all_of_it_arrives_later() {
+fn with_both_servers_down_the_cluster_works_and_all_events_arrive_later() {
     let mut stage = Stage::with_own_broker(Plan::default().nodes(3));
     stage.farm.project("demo");
     stage.launches(2);
@@ -125,7 +126,7 @@ const MARK_SLOWLY: &str = "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgs
      CREATE TRIGGER slow AFTER UPDATE ON outbox FOR EACH STATEMENT EXECUTE FUNCTION wait()";
 
 #[test]
-fn p28_two_relays_at_once_cost_only_repetition() {
+fn p28_two_concurrent_relays_cause_only_duplicates() {
     let mut stage = Stage::start(Plan::default().lease(PATIENT));
     stage.farm.project("demo");
     stage.launches(2);

@@ -17,7 +17,7 @@ fn back_up(farm: &LocalFarm, postgres: &Postgres) {
     agrees_in_sql(farm, postgres);
 }
 
-/// Ends the node and puts the directory `name` in its place.
+/// Kills the node and restores the backup into a new data directory called `name`.
 fn restore(farm: &mut LocalFarm, name: &str) {
     farm.kill_node();
     farm.nodes[0].data = farm.path(name);
@@ -65,7 +65,7 @@ fn p27_each_restore_of_one_backup_has_a_branch_of_its_own() {
     assert_eq!(quotas(&farm), [1, -2, -3, 4]);
     assert_eq!(farm.cli(&["history", "--type", "quota.set"]).ok().stdout.matches("[abandoned]").count(), 2);
 
-    // This one cannot ask which incarnations are taken, so it repeats the ids of the first.
+    // With Postgres down, this restore cannot look up the incarnations in use, so it reuses the first restore's event ids.
     postgres.stop();
     restore(&mut farm, "blind");
     postgres.run();
@@ -87,20 +87,20 @@ fn p27_a_trial_restore_takes_the_database_only_when_told_and_production_takes_it
     back_up(farm, postgres);
     let production = farm.nodes[0].data.clone();
     restore(farm, "trial");
-    // Production lives on after the restore, though nothing happens there.
+    // The production cluster keeps running after the trial restore, but creates no events.
     let restored = postgres.sql("SELECT now()").remove(0);
     let trial = std::mem::replace(&mut farm.nodes[0].data, production.clone());
     farm.start_node();
     let touched = format!(
         "SELECT count(*) FROM projection_cursor WHERE updated_at > '{restored}'::timestamptz + '4 s'"
     );
-    eventually_true("a sign of life", SOON, || postgres.number(&touched) == 1);
+    eventually_true("production to update the cursor's timestamp", SOON, || postgres.number(&touched) == 1);
 
     farm.kill_node();
     farm.nodes[0].data = trial;
     farm.start_node();
     set_quota(farm, 3);
-    health_says(farm, "database", "since this one was restored").exits(1);
+    health_says(farm, "database", "has used the database since the restore").exits(1);
     farm.cli(&["history", "rebuild"]).says(&["error:", "--take-over"]);
     assert_eq!(postgres.number("SELECT max(incarnation) FROM events"), 1);
     farm.cli(&TAKE_OVER).ok();

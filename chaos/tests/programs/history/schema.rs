@@ -29,7 +29,7 @@ fn statements() -> Vec<(String, String)> {
 fn every_statement_is_prepared_against_a_migrated_server() {
     let postgres = Postgres::start();
     let _farm = Plan::default().agents(0).configured(&postgres.configuration()).start();
-    eventually_true("the tables to be made", SOON, || {
+    eventually_true("the tables to be created", SOON, || {
         postgres.try_sql("SELECT 1 FROM projection_cursor").stdout.trim() == "1"
     });
     for (name, statement) in statements() {
@@ -39,7 +39,7 @@ fn every_statement_is_prepared_against_a_migrated_server() {
 }
 
 #[test]
-fn every_migration_says_what_why_and_which_lock() {
+fn every_migration_documents_its_change_reason_and_locks() {
     let mut count = 0;
     for entry in std::fs::read_dir(root().join("migrations")).unwrap() {
         let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
@@ -52,7 +52,7 @@ fn every_migration_says_what_why_and_which_lock() {
 }
 
 #[test]
-fn the_tables_users_know_are_there_and_events_are_append_only() {
+fn the_user_facing_tables_exist_and_events_are_append_only() {
     let postgres = Postgres::start();
     let farm = Plan::default().configured(&postgres.configuration()).start();
     farm.project("demo");
@@ -69,7 +69,7 @@ fn the_tables_users_know_are_there_and_events_are_append_only() {
 }
 
 #[test]
-fn a_long_outbox_is_estimated_and_not_read_to_its_end() {
+fn the_depth_of_a_long_outbox_is_estimated_without_a_full_scan() {
     let postgres = Postgres::start();
     postgres.load(&root().join("migrations/0001_history.sql"));
     postgres.sql("INSERT INTO outbox SELECT 1, n, 0, '', '', now(), '', '', '' FROM generate_series(1, 120000) n; ANALYZE outbox");

@@ -43,7 +43,7 @@ fn pages_are_the_log(farm: &LocalFarm) {
 }
 
 #[test]
-fn without_postgres_the_event_log_answers_and_health_says_so() {
+fn without_postgres_history_comes_from_the_event_log_and_health_reports_the_servers_as_off() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let runner = farm.launch("demo", &[], &["true"]);
@@ -75,9 +75,9 @@ fn with_both_servers_pages_health_and_metrics_are_right() {
         let (_, text) =
             http::get(stage.farm.ports().metrics, "/metrics").map_err(|error| error.to_string())?;
         let has = |line: &str| text.lines().any(|found| found == line);
-        let still =
+        let caught_up =
             ["stratavore_projection_lag_index 0", "stratavore_outbox_depth 0", "stratavore_relay_held 0"];
-        if still.iter().all(|line| has(line)) { Ok(text) } else { Err(text) }
+        if caught_up.iter().all(|line| has(line)) { Ok(text) } else { Err(text) }
     });
     for name in
         ["stratavore_outbox_published_total{result=\"confirmed\"}", "stratavore_outbox_confirm_seconds_count"]
@@ -101,7 +101,7 @@ fn promtool_accepts(text: &str) {
     };
     tool.stdin.take().expect("its stdin").write_all(text.as_bytes()).expect("write to promtool");
     let output = tool.wait_with_output().expect("wait for promtool");
-    let said =
+    let printed =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.trim().is_empty(), "{said}");
+    assert!(output.status.success() && printed.trim().is_empty(), "{printed}");
 }

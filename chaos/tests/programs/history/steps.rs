@@ -5,7 +5,7 @@ use stratavore_chaos::farm::Plan;
 
 use super::checks::Stage;
 
-/// In the order in which they happen.
+/// The steps of exporting an event, in order.
 const STEPS: [&str; 6] = ["CursorMoved", "Projected", "Committed", "Published", "Confirmed", "Marked"];
 
 #[test]
@@ -21,7 +21,7 @@ fn p27_p28_a_leader_that_dies_between_any_two_steps_loses_and_doubles_nothing() 
         stage.farm.start_node_at(doomed);
         let id = stage.farm.node_id(doomed);
         stage.farm.cli(&["cluster", "transfer-leader", &id]).ok();
-        // No user's command fails because of it.
+        // The leader's crash must not make any launch fail.
         eventually_true(&format!("the leader to die at {step}"), SOON, || {
             stage.launches(1);
             !stage.farm.nodes[doomed].is_running()

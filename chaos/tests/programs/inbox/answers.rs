@@ -12,7 +12,7 @@ use super::{ALL_EVENTS, answer, events_of};
 use crate::roles::person;
 
 #[test]
-fn s7_a_second_answer_is_refused_and_the_terminal_may_have_been_quicker() {
+fn s7_a_second_answer_is_refused_and_an_earlier_answer_at_the_terminal_wins() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let name = farm.asking_script();
     let watcher = farm.terminal(&["inbox", "--watch"], 40, 160);
@@ -104,10 +104,10 @@ fn a_question_is_shown_whole_as_text_and_only_to_developers_of_its_project() {
     farm.project("other");
     for (who, role) in [("viewer", "--as viewer"), ("stranger", "--as developer --project other")] {
         let context = person(&farm, who, role);
-        let by = |line: &[&str]| run(&mut farm.cli_command_as(&context, line));
-        by(&["inbox", "show", &id]).refused(4, &["developer"]);
-        by(&["inbox", "answer", &id, "allow"]).refused(4, &["developer"]);
-        assert!(!by(&["inbox", "--all"]).stdout.contains("quince"));
+        let run_as = |line: &[&str]| run(&mut farm.cli_command_as(&context, line));
+        run_as(&["inbox", "show", &id]).refused(4, &["developer"]);
+        run_as(&["inbox", "answer", &id, "allow"]).refused(4, &["developer"]);
+        assert!(!run_as(&["inbox", "--all"]).stdout.contains("quince"));
     }
     answer(&farm, &id, &["--text", "medlar"]).ok();
     let public =

@@ -12,12 +12,12 @@ use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::{ALL_EVENTS, answer, events_of};
 
-/// Presses a key until the question is over: a dialog ignores keys in its first moment.
+/// Presses `key` until the question is no longer open, because a dialog ignores keys just after it appears.
 fn press(farm: &SessionFarm, name: &str, id: &str, key: &str) {
     eventually_true("the dialog", TIMEOUT, || {
         farm.cli(&["screen", name]).stdout.contains("Do you want to proceed?")
     });
-    eventually_true("the key to be taken", TIMEOUT, || {
+    eventually_true("the dialog to accept the key", TIMEOUT, || {
         if farm.cli(&["screen", name]).stdout.contains("Do you want to proceed?") {
             farm.cli(&["send", name, key]).ok();
             std::thread::sleep(std::time::Duration::from_secs(3));
@@ -27,7 +27,7 @@ fn press(farm: &SessionFarm, name: &str, id: &str, key: &str) {
 }
 
 #[test]
-fn s7_a_terminal_is_answered_from_the_inbox_through_a_restart_of_the_agent_and_at_the_terminal() {
+fn s7_a_terminal_session_gets_answers_from_the_inbox_across_an_agent_restart_and_from_the_terminal() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.project("web");
     let script = "run: echo one >>went-on ;; run: echo two >>went-on; until [ -e go ]; do sleep 0.2; done ;; \
@@ -76,7 +76,7 @@ fn s7_a_terminal_is_answered_from_the_inbox_through_a_restart_of_the_agent_and_a
 }
 
 #[test]
-fn plans_always_and_a_sub_agents_question_are_answered() {
+fn plans_and_sub_agent_questions_can_be_answered_and_always_is_remembered() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.project("web");
     let script = "plan: First paint it red. ;; plan: First paint it green. ;; run: touch a ;; run: touch b ;; \
@@ -94,7 +94,9 @@ fn plans_always_and_a_sub_agents_question_are_answered() {
     terminal.shows("| mkfifo of-the-sub-agent");
     terminal.type_bytes(b"\x1d1");
     assert_eq!(farm.await_receipt(&hidden)["answered_through"], "cli");
-    eventually_true("the command", TIMEOUT, || farm.beside("web-1", "ls") == "a\nb\nof-the-sub-agent\n");
+    eventually_true("the sub-agent's command to run", TIMEOUT, || {
+        farm.beside("web-1", "ls") == "a\nb\nof-the-sub-agent\n"
+    });
     assert_eq!(farm.cli(&["inbox", "--all", "-o", "json"]).ok().items("QuestionList").len(), 4);
 }
 

@@ -35,7 +35,8 @@ fn submit_in_terminal(farm: &SessionFarm, text: &str) {
 
 #[test]
 fn a_question_that_codex_waits_for_is_answered_in_attach_and_with_text() {
-    // Codex offers the waiting tool to a model that it does not know, and outside plan mode only with this feature.
+    // Codex offers the tool that waits for an answer to a model that it does not know. Outside plan mode, it also needs
+    // this feature enabled.
     let arguments =
         ["-m", "stub", "--enable", "default_mode_request_user_input", "ask: Blue? ;; ask: Which fruit?"];
     let farm = farm_with_codex(&[], &arguments);

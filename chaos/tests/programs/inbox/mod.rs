@@ -1,4 +1,4 @@
-//! End-to-end tests of the inbox, the cluster's list of the questions that agent programs ask. The prefix `s7_` marks tests of rule
+//! End-to-end tests of the inbox, the cluster's list of the questions that coding agents ask. The prefix `s7_` marks tests of rule
 //! S7 in docs/protocol.md: the first answer to a question wins.
 
 mod answers;

@@ -51,7 +51,7 @@ fn permissions_of_a_codex_chat_and_task_reach_the_inbox() {
     let question = farm.question(&id);
     assert_eq!([&question["tool"], &question["input"]["command"]], ["Bash", r#"touch 'a b' "it's""#]);
     answer(&farm, &id, &["--text", "not those"]).ok();
-    farm.await_session(&chat, "told why", |it| {
+    farm.await_session(&chat, "idle after receiving the reason for the denial", |it| {
         it["last_sentence"] == "Heard: not those" && it["state"] == "idle"
     });
     let id = farm.ask(&chat, "one");

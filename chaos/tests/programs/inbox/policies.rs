@@ -8,7 +8,7 @@ use super::answer;
 use crate::roles::{person, words};
 
 #[test]
-fn a_policy_answers_what_its_pattern_says_while_its_author_has_the_role() {
+fn a_policy_answers_matching_questions_only_while_its_author_has_the_role() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let name = farm.asking_script();
     let context = person(&farm, "author", "--as developer --project web");
@@ -18,7 +18,7 @@ fn a_policy_answers_what_its_pattern_says_while_its_author_has_the_role() {
     };
     add("allow", "touch *").refused(4, &["whole cluster"]);
     add("allow --project web", &"x".repeat(600)).refused(2, &["512"]);
-    let allows = text(&add("allow --project web", "touch *").ok().items("PolicyList")[0], "id");
+    let allow_id = text(&add("allow --project web", "touch *").ok().items("PolicyList")[0], "id");
     add("deny --project web", "touch forbidden*").ok();
 
     assert_eq!(farm.turn(&name, "touch fine")["last_sentence"], "Done.");
@@ -38,13 +38,13 @@ fn a_policy_answers_what_its_pattern_says_while_its_author_has_the_role() {
     let listed = farm.cli(&words("inbox policy list -o json")).ok().items("PolicyList");
     assert!(listed.len() == 2 && listed.iter().all(|policy| policy["active"] == false));
     farm.cli(&words("users set author --as developer")).ok();
-    farm.cli(&["inbox", "policy", "remove", &allows]).ok();
+    farm.cli(&["inbox", "policy", "remove", &allow_id]).ok();
     waits_for_a_person("touch without-the-rule");
     assert_eq!(farm.beside(&name, "ls"), "fine\n");
 
     let audit = farm.cli(&words("audit list -o json")).ok().stdout;
     assert!(
-        ["add_policy", "remove_policy", &format!("policy:{allows}")].iter().all(|it| audit.contains(it)),
+        ["add_policy", "remove_policy", &format!("policy:{allow_id}")].iter().all(|it| audit.contains(it)),
         "{audit}"
     );
     farm.cli(&words("audit verify")).ok();

@@ -93,7 +93,9 @@ fn race(
             .filter(|said| said.ends_with(&format!("after {word}.")))
             .count()
     };
-    farm.await_session(name, "through its turn", |session| session["state"] == "idle" && continuations() > 0);
+    farm.await_session(name, "idle after its turn", |session| {
+        session["state"] == "idle" && continuations() > 0
+    });
     let runs = farm.beside(name, "touch went-on; cat went-on").lines().filter(|line| *line == word).count();
     assert_eq!((continuations(), runs), (1, usize::from(choice == "allow")), "{question}");
 }

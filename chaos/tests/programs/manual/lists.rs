@@ -8,7 +8,7 @@ use stratavore_chaos::ran::run;
 
 use super::{assert_none, files, path, read, spans};
 
-/// The rows of the tables in `text` that begin with code: that code, and the other cells.
+/// For each table row in `text` that begins with a code span, maps that span to the row's other cells.
 fn rows(text: &str) -> BTreeMap<&str, Vec<&str>> {
     let rows = text.lines().filter(|line| line.starts_with("| `"));
     rows.map(|row| (spans(row).next().unwrap(), row.split('|').skip(2).map(str::trim).collect())).collect()
@@ -41,7 +41,7 @@ fn printed(farm: &LocalFarm, program: &Path, arguments: &[&str]) -> String {
 #[test]
 fn events() {
     let source = read("model/src/event.rs");
-    let kinds = between(&source, "\nkinds! {", "\n}").lines();
+    let kinds = between(&source, "\ndefine_event_kinds! {", "\n}").lines();
     let kinds: Vec<_> = kinds.filter_map(|line| line.split_once(" = \"")?.1.strip_suffix("\",")).collect();
     compare("docs/events.md", &names(&rows(&read("docs/events.md"))), &kinds);
 }
@@ -73,7 +73,7 @@ fn configuration_keys_and_their_defaults() {
         .map(|(key, value)| (key.to_owned(), value))
         .collect();
 
-    // The agent has no such command.
+    // The agent has no `config show`, so take its keys from the source and their defaults from the example file.
     let (source, example) = (read("settings/src/agent.rs"), read(example));
     let fields = between(&source, "pub struct AgentSection {", "\n}").lines();
     for (field, _) in fields.filter_map(|line| line.trim().strip_prefix("pub ")?.split_once(':')) {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use stratavore_chaos::farm::{self, LocalFarm};
 
-/// A path of the repository. Tests run in their package's directory.
+/// Resolves a path relative to the repository root. Tests run in their package's directory.
 fn path(name: &str) -> PathBuf {
     Path::new("..").join(name)
 }
@@ -21,7 +21,7 @@ fn read(name: &str) -> String {
     fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// The files below `dir` that end in `suffix`, from the repository's root.
+/// Returns the files below `dir` that end in `suffix`, as paths relative to the repository root.
 fn files(dir: &str, suffix: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in path(dir).read_dir().unwrap().map(Result::unwrap) {
@@ -58,7 +58,7 @@ fn spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// The id of the runner that a page calls by this name.
+/// Returns the id of the runner with this name.
 #[track_caller]
 fn id_of(farm: &LocalFarm, name: &str) -> String {
     farm::text(farm.runners().iter().find(|runner| runner["name"] == name).unwrap(), "id")

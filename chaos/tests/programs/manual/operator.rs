@@ -13,7 +13,7 @@ use super::reader::Reader;
 
 const SLEEP: [&str; 2] = ["sleep", "1000000"];
 
-/// A farm with one runner, which must survive every task; also returns its process.
+/// Starts a farm with one runner, which must survive every task. Also returns the runner's pid.
 fn at_work(plan: Plan) -> (LocalFarm, i32) {
     let farm = plan.start();
     farm.project("web");
@@ -67,7 +67,9 @@ fn backup_and_restore() {
     }
     farm.start_agent(1);
     farm.cli(&["hosts", "remove", "host-2"]).ok();
-    eventually_true("the removed key", SOON, || farm.node_data().join("removed-keys").exists());
+    eventually_true("the removed host's key to be recorded", SOON, || {
+        farm.node_data().join("removed-keys").exists()
+    });
     page.through(farm, "removed-keys");
 
     farm.kill_node();
@@ -98,7 +100,7 @@ fn a_lost_host() {
     assert!(page.through(farm, "--state lost").contains("web-2"));
     page.through(farm, "restart web-2");
     assert_eq!(farm.await_runner(&id_of(farm, "web-2"), "running")["host"], "host-1");
-    farm.await_session(&session, "elsewhere", |session| {
+    farm.await_session(&session, "idle on the other host", |session| {
         session["host"] == "host-1" && session["state"] == "idle"
     });
     assert_eq!(farm.beside(&session, "cat work"), "kept\n");
@@ -153,10 +155,10 @@ fn an_upgrade() {
 fn await_addresses(farm: &LocalFarm) {
     eventually("the cluster to know the new addresses", 2 * SOON, || {
         let shown = farm.cli_until_ok(&["cluster", "status", "-o", "json"]).items("NodeList");
-        let is_there = |address: String| {
+        let is_reachable = |address: String| {
             shown.iter().any(|node| node["address"] == address && node["reachable"] == true)
         };
-        if farm.nodes.iter().all(|node| is_there(node.endpoint())) {
+        if farm.nodes.iter().all(|node| is_reachable(node.endpoint())) {
             Ok(())
         } else {
             Err(format!("{shown:?}"))
@@ -205,9 +207,9 @@ fn history() {
     let configuration = postgres.configuration() + &broker.configuration();
     let (mut farm, _) = at_work(Plan::default().configured(&configuration));
     let (farm, mut page) = (&mut farm, Reader::open("docs/tasks/history.md"));
-    let usual = farm.path("home/.config/stratavore");
-    fs::create_dir_all(&usual).unwrap();
-    fs::write(usual.join("stratavore.yaml"), configuration).unwrap();
+    let config_dir = farm.path("home/.config/stratavore");
+    fs::create_dir_all(&config_dir).unwrap();
+    fs::write(config_dir.join("stratavore.yaml"), configuration).unwrap();
     farm.environment.push(("PGPASSWORD".into(), PASSWORD.into()));
     page.means("db.example", &format!("127.0.0.1 -p {}", postgres.port()));
     farm.cli(&["kill", "web-1"]).ok();

@@ -1,4 +1,4 @@
-//! Follows a page as a reader does: every line of its `sh` blocks, in order, in a real shell.
+//! Follows a documentation page as a reader would: runs every line of its `sh` blocks, in order, in a real shell.
 //!
 //! Only machine-specific values are replaced: addresses, data directories and host names become the farm's. `sudo` is dropped,
 //! `systemctl` starts and stops the farm's processes, and building and installing are skipped.
@@ -29,10 +29,10 @@ pub(super) struct Reader {
     lines: Vec<String>,
     next: usize,
     examples: BTreeMap<String, String>,
-    /// The node and the host whose machines the reader is at.
+    /// Indexes of the node and the host on whose machines the commands are taken to run.
     pub(super) node: usize,
     pub(super) host: usize,
-    /// Without it the page has to make a context.
+    /// Whether commands get the admin's context. If not, the page has to create a context itself.
     pub(super) is_admin: bool,
 }
 
@@ -49,7 +49,7 @@ impl Reader {
         self.examples.insert(example.to_owned(), real.to_owned());
     }
 
-    /// Runs the lines up to and including the next one with these words.
+    /// Runs the lines up to and including the next one that contains `words`, and returns its output.
     #[track_caller]
     pub(super) fn through(&mut self, farm: &mut LocalFarm, words: &str) -> String {
         let line = self.up_to(farm, words);
@@ -70,11 +70,11 @@ impl Reader {
         farm.terminal_of(&self.shell(farm, &format!("exec {line}")), 40, 120)
     }
 
-    /// Goes back to the last line with these words, for a step that is repeated on another machine.
+    /// Goes back to the most recent line that contains `words`, for a step that is repeated on another machine.
     #[track_caller]
     pub(super) fn back_to(&mut self, words: &str) {
         let found = self.lines[..self.next].iter().rposition(|line| line.contains(words));
-        self.next = found.unwrap_or_else(|| panic!("{} has had no line with {words:?}", self.page));
+        self.next = found.unwrap_or_else(|| panic!("{} has no earlier line with {words:?}", self.page));
     }
 
     /// Runs the remaining lines and returns the output of the last one.
@@ -103,8 +103,8 @@ impl Reader {
     fn carry_out(&self, farm: &mut LocalFarm, line: &str) -> String {
         let line = line.trim_start_matches("sudo ");
         eprintln!("{}: {line}", self.page);
-        if let Some(order) = line.strip_prefix("systemctl ") {
-            self.systemctl(farm, order);
+        if let Some(arguments) = line.strip_prefix("systemctl ") {
+            self.systemctl(farm, arguments);
         } else if line.starts_with("stratavored run ") {
             let log = farm.path(&format!("logs/by-hand-{}.log", self.node));
             let process = Spawned::start("node", &mut self.shell(farm, &format!("exec {line}")), &log);
@@ -121,13 +121,13 @@ impl Reader {
     }
 
     #[track_caller]
-    fn systemctl(&self, farm: &mut LocalFarm, order: &str) {
-        let (verb, unit) = order.split('#').next().unwrap().trim().rsplit_once(' ').unwrap();
+    fn systemctl(&self, farm: &mut LocalFarm, arguments: &str) {
+        let (verb, unit) = arguments.split('#').next().unwrap().trim().rsplit_once(' ').unwrap();
         let (stops, starts) = match verb {
             "enable --now" | "start" => (false, true),
             "stop" => (true, false),
             "restart" => (true, true),
-            _ => panic!("systemctl {order}: an unknown verb"),
+            _ => panic!("systemctl {arguments}: unknown verb"),
         };
         assert!(super::path(&format!("deploy/systemd/{unit}.service")).exists(), "there is no unit {unit}");
         let is_node = unit == "stratavored";
@@ -137,7 +137,7 @@ impl Reader {
             } else {
                 &mut farm.agents[self.host].process
             };
-            assert!(process.as_mut().unwrap().stop().success(), "systemctl {order}");
+            assert!(process.as_mut().unwrap().stop().success(), "systemctl {arguments}");
         }
         match (starts, is_node) {
             (true, true) => farm.start_node_at(self.node),
@@ -146,7 +146,7 @@ impl Reader {
         }
     }
 
-    /// The line with the farm's names in place of the page's.
+    /// Returns `line` with the page's placeholders replaced by the farm's addresses, paths and host names.
     #[track_caller]
     fn on_farm(&self, farm: &LocalFarm, line: &str) -> String {
         let (first, here) = (&farm.nodes[0], &farm.nodes[self.node]);
@@ -162,16 +162,19 @@ impl Reader {
         ]
         .into();
         examples.extend(self.examples.iter().map(|(example, real)| (example.as_str(), real.clone())));
-        // An example is replaced before the shorter ones that it begins with.
+        // Reverse order replaces a placeholder before any shorter one that is a prefix of it.
         let line =
             examples.iter().rev().fold(line.to_owned(), |line, (example, real)| line.replace(example, real));
         let command = line.split(" # ").next().unwrap();
         assert!(
             !FOREIGN.iter().any(|words| command.contains(words)),
-            "{}: not the farm's: {line}",
+            "{}: the line would reach outside the farm: {line}",
             self.page
         );
-        assert!(!command.contains("notify add") || command.contains("127.0.0.1"), "a real service: {line}");
+        assert!(
+            !command.contains("notify add") || command.contains("127.0.0.1"),
+            "the line would contact a real service: {line}"
+        );
         line
     }
 

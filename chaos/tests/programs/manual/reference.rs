@@ -9,7 +9,7 @@ use super::id_of;
 use super::reader::Reader;
 use super::user::laptop;
 
-/// Runs a page on a farm with the project `web` and so many hosts.
+/// Runs a page on a farm with the project `web` and the given number of hosts.
 fn follow(page: &str, hosts: usize, prepare: impl FnOnce(&mut SessionFarm, &mut Reader)) -> SessionFarm {
     let (mut farm, mut reader) = (laptop(hosts), Reader::open(page));
     farm.project("web");

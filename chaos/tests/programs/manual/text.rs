@@ -19,7 +19,7 @@ const INTERNAL: [&str; 4] = [
     "stratavore-agent zygote",
 ];
 
-/// The simple commands of a shell line, each as its words.
+/// Splits a shell line into simple commands, and each command into words.
 fn commands(line: &str) -> Vec<Vec<String>> {
     let (mut commands, mut word, mut quote) = (vec![Vec::new()], String::new(), None);
     for letter in line.chars().chain([' ']) {
@@ -27,7 +27,7 @@ fn commands(line: &str) -> Vec<Vec<String>> {
             (None, '#') if word.is_empty() => break,
             (None, '\'' | '"') => quote = Some(letter),
             (Some(open), _) if open == letter => quote = None,
-            // The brackets of a synopsis: what is optional has to parse too.
+            // Drop the brackets and ellipses of a synopsis, so that optional arguments are checked too.
             (None, '[' | ']' | '…') => {}
             (None, ' ' | '\n' | '|' | ';' | '&' | '<' | '>' | '(' | ')') => {
                 commands.last_mut().unwrap().extend((!word.is_empty()).then(|| std::mem::take(&mut word)));
@@ -59,7 +59,8 @@ fn calls(line: &str) -> Vec<Vec<String>> {
     commands(&line.replace("target/release/", "")).into_iter().filter_map(call).collect()
 }
 
-/// Has the real program parse a call. With `--help` at the end it refuses unknown words and wrong values, and does nothing.
+/// Lets the real program parse a call. With `--help` appended, it rejects unknown arguments and bad values but runs nothing.
+/// If `is_whole`, the call must also have all required flags.
 fn parse(farm: &LocalFarm, call: &[String], is_whole: bool) -> Result<(), String> {
     let ran = run(farm.command(&Binaries::directory().join(&call[0])).args(&call[1..]).arg("--help"));
     if ran.code != Some(0) {
@@ -86,7 +87,7 @@ fn a_line_is_split_as_a_shell_does() {
 }
 
 #[test]
-fn a_wrong_command_is_found() {
+fn an_invalid_command_is_detected() {
     let farm = LocalFarm::empty();
     for line in [
         "stratavore sesions",
@@ -126,7 +127,7 @@ fn every_command_of_every_page_parses() {
     assert_none(&faults);
 }
 
-/// The command line's own examples are tested in its crate.
+/// The examples in the CLI's help are tested in the CLI crate.
 #[test]
 fn every_command_of_the_daemons_has_an_example_that_parses() {
     let farm = LocalFarm::empty();
@@ -144,7 +145,7 @@ fn every_command_of_the_daemons_has_an_example_that_parses() {
     }
 }
 
-/// The targets of a page's links within the repository: the file, and the anchor or nothing.
+/// The targets of a page's links within the repository: the file and the anchor, which may be empty.
 fn links(page: &str) -> Vec<(String, String)> {
     let (text, dir) = (prose(&read(page)), page.rsplit_once('/').map_or(".", |(dir, _)| dir));
     let targets = text.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());

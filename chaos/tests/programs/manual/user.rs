@@ -11,7 +11,7 @@ use stratavore_chaos::terminal::Terminal;
 use super::id_of;
 use super::reader::Reader;
 
-/// The laptop has a repository that is called `web`, with uncommitted work.
+/// Starts a farm whose simulated laptop has a repository for the project `web`, with uncommitted work.
 pub(super) fn laptop(hosts: usize) -> SessionFarm {
     let farm = SessionFarm::start(Plan::default(), hosts);
     farm.laptop("echo 'project: {name: web}' >.stratavore.yaml");
@@ -40,7 +40,7 @@ fn work_in(farm: &SessionFarm, terminal: Terminal) {
 }
 
 #[test]
-fn the_day_of_the_readme() {
+fn the_readme_examples() {
     let (farm, mut page) = (&mut laptop(1), Reader::open("README.md"));
     page.means("target/release/stratavore ui", "stratavore ui --no-open");
     let ui = page.on_terminal(farm, "stratavore ui");
@@ -93,12 +93,12 @@ fn a_budget() {
     let session = farm.chat(&[]);
     page.through(farm, "budget status");
     farm.cli(&["budget", "set", "--scope", "project:web", "daily", "1"]).ok();
-    // A host that has not heard of the budget yet lets a turn through.
+    // The host allows turns until it has received the new budget, so retry.
     eventually_true("the session to be parked", TIMEOUT, || {
         let turns = farm.session(&session)["turns"].as_u64();
         farm.say(&session, "hello");
         let is_parked = |shown: &serde_json::Value| shown["state"] == "parked";
-        is_parked(&farm.await_session(&session, "parked or through", |shown| {
+        is_parked(&farm.await_session(&session, "parked or done with its turn", |shown| {
             is_parked(shown) || shown["turns"].as_u64() > turns
         }))
     });

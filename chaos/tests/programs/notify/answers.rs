@@ -42,7 +42,9 @@ fn a_telegram_button_works_once_in_its_own_chat_and_through_the_death_of_the_lea
     farm.await_another_leader(leader);
     bot.set_repeating(true);
     bot.set_away(false);
-    eventually_true("the presses to come twice", SOON * 2, || bot.outcomes(&second).len() >= 2);
+    eventually_true("the button presses to be delivered twice", SOON * 2, || {
+        bot.outcomes(&second).len() >= 2
+    });
     bot.set_repeating(false);
     assert!(bot.outcomes(&first).iter().all(|said| said == "Answered: allow"), "{:?}", bot.outcomes(&first));
     assert!(
@@ -54,7 +56,7 @@ fn a_telegram_button_works_once_in_its_own_chat_and_through_the_death_of_the_lea
 }
 
 #[test]
-fn a_reply_is_the_text_and_nobody_allows_what_they_have_not_seen() {
+fn a_telegram_reply_becomes_the_answer_text_and_a_truncated_command_has_no_allow_button() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let bot = Telegram::start();
     farm.cli_with_input(&bot.add_arguments(), Telegram::TOKEN).ok();
@@ -81,7 +83,7 @@ fn a_reply_is_the_text_and_nobody_allows_what_they_have_not_seen() {
     );
     bot.reply(&message, "again");
     bot.message("Not answered: this answer does not count");
-    // The agent gets the text as its next message, which this one takes for a command.
+    // The agent gets the text as its next message, which the scripted agent treats as a command.
     let next = farm.await_question(&session, "but that");
     farm.cli(&["inbox", "answer", &next, "deny"]).ok();
     farm.await_session(&session, "idle", |session| session["state"] == "idle");
@@ -95,26 +97,26 @@ fn a_reply_is_the_text_and_nobody_allows_what_they_have_not_seen() {
 }
 
 #[test]
-fn buttons_end_with_their_time_their_channel_and_their_persons_role() {
+fn buttons_stop_working_after_expiry_channel_replacement_or_loss_of_the_role() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let session = farm.asking_script();
-    let [brief, replaced, guests, shy] = [(); 4].map(|()| Telegram::start());
+    let [brief, replaced, guests, names_only] = [(); 4].map(|()| Telegram::start());
     let add = |bot: &Telegram, options: &str| {
         farm.cli_with_input(&[bot.add_arguments(), words(options)].concat(), Telegram::TOKEN).ok();
     };
     add(&brief, "--name brief --buttons-for 1ms");
     add(&replaced, "--name replaced");
-    add(&shy, "--name shy --text names");
+    add(&names_only, "--name shy --text names");
     let guest = person(&farm, "guest", "--as developer --project web");
     let line = [guests.add_arguments(), vec!["--everybody"]].concat();
     farm.with_input(&farm.cli_command_as(&guest, &line), Telegram::TOKEN).ok();
     let reminded = webhook(&farm, "reminded", "--remind-after 1s");
     let id = farm.ask(&session, "one");
 
-    let message = shy.message("wants to use");
+    let message = names_only.message("wants to use");
     assert!(Telegram::labels(&message).is_empty() && !text(&message, "text").contains("echo"), "{message}");
     let messages = [&brief, &replaced, &guests].map(|bot| bot.question("echo one"));
-    // A second has passed by then, so the brief buttons have expired.
+    // A second has passed by then, so the buttons of the channel `brief` have expired.
     assert_eq!(reminded.accepted("Still waiting").json()["data"]["events"][0]["question"]["id"], id.as_str());
     let seen = std::time::Instant::now();
     add(&replaced, "--name replaced --replace");
@@ -143,7 +145,7 @@ fn buttons_end_with_their_time_their_channel_and_their_persons_role() {
 }
 
 #[test]
-fn an_ntfy_button_comes_back_by_the_reply_topic() {
+fn an_ntfy_button_answers_through_the_reply_topic() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let ntfy = Ntfy::start();
     farm.cli_with_input(&["notify", "add", "ntfy", "--ask-key", "--url", &ntfy.url], Ntfy::TOKEN).ok();
@@ -170,9 +172,14 @@ fn an_ntfy_button_comes_back_by_the_reply_topic() {
     farm.went_on_once(&session, &id, "one");
 
     ntfy.cut();
-    eventually_true("it to listen again", SOON, || ntfy.subscriptions().len() >= 2);
+    eventually_true("the node to subscribe again", SOON, || ntfy.subscriptions().len() >= 2);
     ntfy.press(action("deny"));
     ntfy.message("Not answered: this answer does not count");
     assert_eq!(ntfy.subscriptions(), ["all", "m1"]);
-    assert_eq!(ntfy.published().len(), 3, "the forged one got no reaction: {:#?}", ntfy.published());
+    assert_eq!(
+        ntfy.published().len(),
+        3,
+        "the forged button press must get no reply: {:#?}",
+        ntfy.published()
+    );
 }

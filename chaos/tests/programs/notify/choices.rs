@@ -13,7 +13,7 @@ use crate::roles::person;
 const SESSION: [&str; 2] = ["--workspace", "scratch"];
 
 #[test]
-fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sessions() {
+fn by_default_people_are_notified_when_their_own_sessions_end_fail_or_move() {
     let farm = Plan::default().agents(2).start();
     farm.project("web");
     let colleague = person(&farm, "colleague", "--as developer");
@@ -34,25 +34,25 @@ fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sess
     everybody.accepted("theirs in web has ended");
     finish("good", &SESSION, "true");
     finish("bad", &SESSION, "false");
-    let moving = farm.running("web", &words("--name moving --workspace scratch"), &["cat"]);
+    let moving = farm.running("web", &words("--name traveller --workspace scratch"), &["cat"]);
     let other = if farm.runner(&moving)["host"] == "host-0" { "host-1" } else { "host-0" };
-    farm.cli(&["move", "moving", "--to", other]).ok();
+    farm.cli(&["move", "traveller", "--to", other]).ok();
     farm.await_runner_that(&moving, "on the other host", |runner| {
         runner["host"] == other && runner["state"] == "running"
     });
-    farm.cli(&words("kill moving")).ok();
+    farm.cli(&words("kill traveller")).ok();
 
     let expected = ["runner.stopped", "runner.stopped", "runner.restarted", "runner.stopped"];
     for receiver in [&plain, &names, &nothing] {
         eventually_true("four events", SOON * 2, || receiver.events().len() >= 4);
         assert_eq!(column(&receiver.events(), "type"), expected, "{:#?}", receiver.events());
     }
-    assert_eq!(column(&plain.events(), "name"), ["good", "bad", "moving", "moving"]);
+    assert_eq!(column(&plain.events(), "name"), ["good", "bad", "traveller", "traveller"]);
     assert_eq!(column(&names.events(), "name"), column(&plain.events(), "name"));
     assert!(plain.events()[1]["reason"] == "exit code 1" && names.events()[1]["reason"].is_null());
     for request in nothing.requests() {
         assert!(
-            !["web", "good", "moving", "host-", &moving].iter().any(|name| request.body.contains(name)),
+            !["web", "good", "traveller", "host-", &moving].iter().any(|name| request.body.contains(name)),
             "{request:?}"
         );
     }
@@ -63,7 +63,7 @@ fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sess
 #[test]
 fn quiet_hours_in_the_persons_zone_hold_messages_until_something_important_comes() {
     let farm = LocalFarm::start();
-    // In Tokyo it is within these hours, in UTC it is not.
+    // The current time is within these quiet hours in Tokyo, but not in UTC.
     let in_tokyo = |hours: i64| {
         (Timestamp::now() + SignedDuration::from_hours(9 + hours)).to_string()[11..16].to_owned()
     };
@@ -74,7 +74,7 @@ fn quiet_hours_in_the_persons_zone_hold_messages_until_something_important_comes
     farm.project("web");
     awake.accepted("project web");
     await_channel(&farm, "asleep", |channel| channel["state"] == "quiet");
-    eventually_true("both to wait", SOON, || {
+    eventually_true("both quiet channels to hold back the event", SOON, || {
         farm.metric(0, "stratavore_notification_waiting_events") == Ok(2.0)
     });
     assert!(asleep.requests().is_empty());
@@ -104,8 +104,8 @@ fn a_channel_gets_only_what_its_person_may_see_at_the_moment_of_sending() {
         .ok();
     assert_eq!(column(&as_guest("notify list -o json").ok().items("ChannelList"), "name"), ["webhook"]);
     let program = Rest::anonymous(&farm).bearing(&api_token(&farm, "--as admin").1);
-    let wish = serde_json::json!({"service": "slack", "url": receiver.url});
-    program.post("rpc/AddChannel", &wish).refused(403, "not_allowed");
+    let request_body = serde_json::json!({"service": "slack", "url": receiver.url});
+    program.post("rpc/AddChannel", &request_body).refused(403, "not_allowed");
     as_guest("notify list --all").refused(4, &["admin"]);
     as_guest("notify test own").refused(3, &["no channel"]);
     let owner = text(&await_channel(&farm, "own", |_| true), "owner");

@@ -38,7 +38,7 @@ fn nothing_is_lost_or_reordered_while_the_receiver_fails_and_stalls_and_the_lead
     assert_eq!(
         receiver.accepted("\"p1\"").json()["data"]["title"],
         "5 notifications",
-        "what has waited is joined"
+        "queued events are combined into one notification"
     );
 
     receiver.behave(Behaviour::Stall);
@@ -68,13 +68,13 @@ fn nothing_is_lost_or_reordered_while_the_receiver_fails_and_stalls_and_the_lead
 }
 
 #[test]
-fn trims_spare_what_a_channel_has_not_delivered_and_take_it_afterwards() {
+fn events_are_not_trimmed_until_a_channel_has_delivered_them() {
     let mut farm = Plan::default().agents(0).configured("history:\n  keep_events: 1024\n").start();
     let flood = |farm: &LocalFarm, events: usize| {
         let mut rounds = 0..events / 64;
         farm.write_entries(|| rounds.next().is_none());
     };
-    // A new leader trims at once.
+    // Restart the node, because a new leader trims the event history at once.
     let trim_until_gone = |farm: &mut LocalFarm, project: &str| {
         eventually(&format!("the event of {project} to be trimmed"), SOON * 3, || {
             farm.kill_node();
@@ -85,8 +85,8 @@ fn trims_spare_what_a_channel_has_not_delivered_and_take_it_afterwards() {
                     .iter()
                     .any(|event| event["type"] == "project.created" && event["project"] == project)
             };
-            let mut looks = (0..10).map(|_| std::thread::sleep(SOON / 120));
-            if looks.any(|()| is_gone()) { Ok(()) } else { Err("it is kept") }
+            let mut polls = (0..10).map(|_| std::thread::sleep(SOON / 120));
+            if polls.any(|()| is_gone()) { Ok(()) } else { Err("it is kept") }
         });
     };
     create(&farm, "demo");
@@ -104,7 +104,7 @@ fn trims_spare_what_a_channel_has_not_delivered_and_take_it_afterwards() {
 }
 
 #[test]
-fn a_refused_key_is_named_and_mended_without_loss_and_no_secret_shows_anywhere() {
+fn a_refused_key_is_reported_and_replaced_without_losing_messages_or_showing_secrets() {
     let farm = Plan::default().agents(0).start();
     let (bot, ntfy, mail, slack) = (Telegram::start(), Ntfy::start(), MailServer::start(), Webhook::start());
     let channels = [
@@ -163,7 +163,10 @@ fn a_refused_key_is_named_and_mended_without_loss_and_no_secret_shows_anywhere()
         shown += &farm.cli(&words(line)).ok().stdout;
     }
     shown += &(table + &export + &fs::read_to_string(farm.path("logs/node.log")).unwrap());
-    assert!(shown.contains("add_channel") && shown.contains("is not delivered"), "audit and log were read");
+    assert!(
+        shown.contains("add_channel") && shown.contains("could not be delivered"),
+        "the searched text includes the audit and the node's log"
+    );
     for secret in [Telegram::TOKEN, Ntfy::TOKEN, MailServer::PASSWORD, Webhook::PATH, Webhook::BODY] {
         assert!(!shown.contains(secret), "{secret} is shown");
     }

@@ -44,7 +44,7 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
     farm.cli_with_input(&mail.add_arguments(), MailServer::PASSWORD).ok();
     let program = webhook(&farm, "program", "");
     let session = farm.asking_script();
-    // Escaped it needs several of Slack's sections, and spelled out it is more than the inbox's row holds.
+    // Once escaped, the `<`s need several Slack sections, and the direction overrides exceed the text length of an inbox entry.
     let long = "<".repeat(1000) + &"\u{202e}".repeat(500);
     let id = ask_to_run(&farm, &session, &format!("{HOSTILE}; : '{long}'; echo one >>went-on"));
     let asked = text(&farm.question(&id), "text");
@@ -66,16 +66,17 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
         shown.contains("&lt;!channel&gt;") && marked.len() == 1 && message["unfurl_links"] == false,
         "{message}"
     );
-    let letter = mail.accepted(&id);
-    assert_eq!(letter.recipients, ["RCPT TO:<you@example.invalid>"]);
+    let email = mail.accepted(&id);
+    assert_eq!(email.recipients, ["RCPT TO:<you@example.invalid>"]);
+    assert!(email.header("Bcc").is_none() && email.header("Content-Type").unwrap().starts_with("text/plain"));
+    assert!(email.body.contains("\n.\nBcc: x@example.invalid"), "{email:?}");
+    assert_harmless(&email.body);
     assert!(
-        letter.header("Bcc").is_none() && letter.header("Content-Type").unwrap().starts_with("text/plain")
+        !program.accepted(&id).body.contains("/answer/"),
+        "webhooks get no answer link; programs use the API"
     );
-    assert!(letter.body.contains("\n.\nBcc: x@example.invalid"), "{letter:?}");
-    assert_harmless(&letter.body);
-    assert!(!program.accepted(&id).body.contains("/answer/"), "programs have the API");
 
-    let (by_slack, by_mail) = (link_in(&text(marked[0], "text"), &base), link_in(&letter.body, &base));
+    let (by_slack, by_mail) = (link_in(&text(marked[0], "text"), &base), link_in(&email.body, &base));
     let (status, page) = call("GET", &by_slack, "");
     assert!(
         status == 200 && page.contains("&lt;/pre&gt;&lt;script&gt;") && !page.contains("<script"),
@@ -83,7 +84,7 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
     );
     assert!(
         page.contains("echo one &gt;&gt;went-on</pre>"),
-        "the page has what the message could not hold: {page}"
+        "the page shows the part that did not fit in the message: {page}"
     );
     assert!(page.contains("value=\"1\">allow</button>") && page.contains("frame-ancestors 'none'"), "{page}");
     assert_eq!(call("GET", &format!("{by_mail}?choice=1"), "choice=1").0, 200);

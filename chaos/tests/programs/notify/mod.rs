@@ -25,12 +25,12 @@ fn webhook(farm: &LocalFarm, name: &str, options: &str) -> Webhook {
 }
 
 #[track_caller]
-fn await_channel(farm: &LocalFarm, name: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+fn await_channel(farm: &LocalFarm, name: &str, condition: impl Fn(&Value) -> bool) -> Value {
     eventually(&format!("channel {name} to be as expected"), SOON * 2, || {
         let channels = farm.cli_until_ok(&words("notify list --all -o json")).items("ChannelList");
         channels
             .iter()
-            .find(|channel| channel["name"] == name && is_so(channel))
+            .find(|channel| channel["name"] == name && condition(channel))
             .cloned()
             .ok_or_else(|| format!("{channels:?}"))
     })

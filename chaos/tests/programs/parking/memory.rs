@@ -69,7 +69,7 @@ fn ballast(farm: &SessionFarm, mib: u64) -> String {
 
 #[test]
 fn pressure_stops_placements_and_then_parks_the_youngest_of_the_lowest_priority_without_any_node() {
-    // Nothing new above 400 MiB, parking above 700.
+    // The host takes no new runners above 400 MiB in use, and parks sessions above 700 MiB.
     let Some((group, farm)) = small_host(1000, 60) else { return };
     assert_eq!(host(&farm)["memory_bytes"], 1000 << 20);
     let old = light_session(&farm, "old", "--priority=-1");
@@ -77,7 +77,7 @@ fn pressure_stops_placements_and_then_parks_the_youngest_of_the_lowest_priority_
     let high = light_session(&farm, "high", "--priority=0");
     await_score(&farm, "old", "850");
     await_score(&farm, "high", "700");
-    // Once, or it would bring the pressure back.
+    // Allocates only once (it consumes `~/hog`), so that the resumed session does not cause memory pressure again.
     let hog = "until rm ~/hog; do sleep 0.1; done 2>/dev/null; dd if=/dev/zero bs=260M count=1 | sleep 1000";
     farm.say(&young, &format!("run: touch begun; {hog} ;; say: finished"));
     eventually_true("the turn to begin", TIMEOUT, || farm.beside(&young, "ls").contains("begun"));
@@ -85,7 +85,7 @@ fn pressure_stops_placements_and_then_parks_the_youngest_of_the_lowest_priority_
     let mib = 550 - group.used_mib();
     let plain = ballast(&farm, mib);
     farm.put(&format!("take-{mib}"), "");
-    eventually_true("the host to say so", SOON, || host(&farm)["memory_pressure"] == true);
+    eventually_true("the host to report memory pressure", SOON, || host(&farm)["memory_pressure"] == true);
     shows(&farm, &["hosts"], &["ready,low-memory"]);
     shows(&farm, &["doctor"], &["short of memory (1000 MiB"]);
     let waiting = text(&farm.launch("web", &[], &["true"]), "id");
@@ -96,7 +96,7 @@ fn pressure_stops_placements_and_then_parks_the_youngest_of_the_lowest_priority_
     signal(node, Signal::STOP);
     farm.put("hog", "");
     let log = farm.path("logs/agent-0.log");
-    eventually_true("the host to act alone", SOON, || {
+    eventually_true("the host to park the session without a node", SOON, || {
         std::fs::read_to_string(&log).unwrap().contains("this session is parked")
     });
     signal(node, Signal::CONT);

@@ -12,7 +12,7 @@ fn farm(plan: Plan, hosts: usize) -> SessionFarm {
     let farm = SessionFarm::start(plan, hosts);
     farm.repository();
     farm.project("web");
-    // For plain commands.
+    // Plain commands need the project's directory to exist on the host.
     std::fs::create_dir_all(farm.disk(0).join(farm.work().strip_prefix(farm.root()).unwrap())).unwrap();
     farm
 }

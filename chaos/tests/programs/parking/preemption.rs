@@ -48,14 +48,14 @@ fn a_higher_priority_parks_a_session_after_its_turn_and_never_one_that_somebody_
 }
 
 #[test]
-fn a_task_that_waits_for_its_budget_makes_room_for_anybody_and_finishes_its_turn_when_that_is_raised() {
+fn a_task_out_of_budget_yields_its_slot_to_any_priority_and_finishes_when_the_budget_is_raised() {
     let farm = farm(Plan::default().slots(1), 1);
     let budget = |amount| farm.cli(&["budget", "set", "--scope=project:web", "monthly", amount]).ok();
     budget("100");
     let command = [&CLAUDE[..], &["-p", "say: finished"]].concat();
     let task = farm.running("web", &["--from", ".", "--priority=9", "--name=task"], &command);
     farm.await_session("task", "parked", |it| it["state"] == "parked");
-    assert_eq!(farm.runner(&task)["state"], "running", "nobody needs its room");
+    assert_eq!(farm.runner(&task)["state"], "running", "no other runner needs its slot");
 
     farm.project("other");
     let low = farm.running("other", &["--priority=-9"], &["sleep", "1000"]);
@@ -63,7 +63,7 @@ fn a_task_that_waits_for_its_budget_makes_room_for_anybody_and_finishes_its_turn
     assert_eq!(farm.runner(&task)["reason"], "budget");
     farm.cli(&["kill", &low]).ok();
     farm.await_runner(&low, "terminated");
-    // It would be ahead of this one.
+    // The parked task has a higher priority than this runner, but must not block it.
     let behind = farm.launch("other", &["--priority=-9"], &["true"]);
     farm.await_runner(&text(&behind, "id"), "terminated");
     shows(&farm, &["explain", "task"], &["parked: budget", "budget set"]);

@@ -30,7 +30,7 @@ fn without_a_certificate_there_is_no_grpc_and_without_a_token_no_rest() {
     let (nobody, (_, token)) = (Rest::anonymous(&farm), rest::api_token(&farm, "--as admin"));
     let program = nobody.bearing(&token);
     program.get("status").ok();
-    // On the very connection on which the token was accepted.
+    // gRPC is refused even on the connection on which the token was accepted.
     for path in [
         "/stratavore.v1.ClusterService/GetStatus",
         "/stratavore.v1.PeerService/Clock",
@@ -57,12 +57,12 @@ fn without_a_certificate_there_is_no_grpc_and_without_a_token_no_rest() {
 }
 
 #[test]
-fn a_token_ends_with_its_streams_when_it_is_revoked_or_expires_or_its_maker_is_demoted() {
+fn a_token_and_its_streams_end_when_it_is_revoked_or_expires_or_its_creator_is_demoted() {
     let farm = Plan::default().agents(0).start();
     let (nobody, (id, token)) = (Rest::anonymous(&farm), rest::api_token(&farm, "--as admin"));
     let program = nobody.bearing(&token);
-    let successor = json!({"role": "ROLE_API", "roles": {"global": "admin"}, "secret_sha256": format!("{}=", "A".repeat(43))});
-    program.post("rpc/CreateToken", &successor).refused(403, "not_allowed");
+    let new_token = json!({"role": "ROLE_API", "roles": {"global": "admin"}, "secret_sha256": format!("{}=", "A".repeat(43))});
+    program.post("rpc/CreateToken", &new_token).refused(403, "not_allowed");
     farm.cli(&words("users remove admin --yes")).refused(5, &["last admin"]);
     farm.cli(&words("token create --role api")).refused(2, &["--as"]);
     farm.cli(&words("token create --role api --as viewer --ttl 400d")).refused(2, &["366 days"]);
@@ -78,22 +78,25 @@ fn a_token_ends_with_its_streams_when_it_is_revoked_or_expires_or_its_maker_is_d
     assert_eq!(state(&id), "revoked");
 
     // On a slow machine a token may expire before it is used.
-    let (id, brief, stream) = (0..6)
+    let (id, short_lived, stream) = (0..6)
         .find_map(|round| {
             let (id, token) = rest::api_token(&farm, &format!("--as viewer --ttl {}s", 2 << round));
-            let brief = Rest::anonymous(&farm).bearing(&token);
-            let stream =
-                brief.request(Method::GET, FOLLOW).send().ok().filter(|answer| answer.status() == 200)?;
-            Some((id, brief, stream))
+            let short_lived = Rest::anonymous(&farm).bearing(&token);
+            let stream = short_lived
+                .request(Method::GET, FOLLOW)
+                .send()
+                .ok()
+                .filter(|answer| answer.status() == 200)?;
+            Some((id, short_lived, stream))
         })
         .unwrap();
-    let mut said = Vec::new();
-    stream.take(300).read_to_end(&mut said).ok();
+    let mut received = Vec::new();
+    stream.take(300).read_to_end(&mut received).ok();
     assert!(
-        said.windows(9).filter(|word| word == b"heartbeat").count() < 6,
+        received.windows(9).filter(|word| word == b"heartbeat").count() < 6,
         "the stream has outlived its token"
     );
-    assert_locked_out(&brief);
+    assert_locked_out(&short_lived);
     assert_eq!(state(&id), "expired");
 
     let other = person(&farm, "other", "--as admin");
@@ -116,7 +119,7 @@ fn keeps_nothing_of(farm: &LocalFarm, secrets: &[&str]) {
 }
 
 #[test]
-fn a_link_admits_one_device_which_ends_when_it_or_its_person_is_removed() {
+fn a_link_admits_one_device_which_loses_access_when_it_or_its_user_is_removed() {
     let (farm, nobody) = rest::farm_with_web(Plan::default().agents(0));
     let (dev, colleague) =
         (person(&farm, "dev", "--as developer"), person(&farm, "colleague", "--as developer"));
@@ -148,8 +151,8 @@ fn a_link_admits_one_device_which_ends_when_it_or_its_person_is_removed() {
     phone.with("origin", "null").get("status").refused(403, "foreign_origin");
     phone.with("host", "other.example").get("status").refused(403, "foreign_host");
     Rest::anonymous(&farm).with("cookie", cookie).get("status").refused(401, "unauthenticated");
-    let successor = json!({"name": "more", "secret_sha256": format!("{}=", "A".repeat(43))});
-    phone.post("rpc/CreateDeviceLink", &successor).refused(403, "not_allowed");
+    let new_link = json!({"name": "more", "secret_sha256": format!("{}=", "A".repeat(43))});
+    phone.post("rpc/CreateDeviceLink", &new_link).refused(403, "not_allowed");
     keeps_nothing_of(&farm, &[secret, cookie.split_once('=').unwrap().1]);
 
     let (id, listed) =
@@ -171,12 +174,13 @@ fn a_link_admits_one_device_which_ends_when_it_or_its_person_is_removed() {
     assert_locked_out(&phone);
 
     let invited = by(&dev, "ui --phone -o json").ok().json();
-    let leaves = nobody.admitted(&text(&invited, "url"));
-    by(&dev, &format!("users devices --remove {}", text(&invited, "id"))).refused(3, &["another id"]);
-    leaves.post("logout", &json!({})).ok();
-    assert_locked_out(&leaves);
+    let browser = nobody.admitted(&text(&invited, "url"));
+    by(&dev, &format!("users devices --remove {}", text(&invited, "id")))
+        .refused(3, &["differs from the id of the link"]);
+    browser.post("logout", &json!({})).ok();
+    assert_locked_out(&browser);
 
-    // A client of its own, so that its connection is nobody else's.
+    // A separate client, so that it does not share a connection with the others.
     let (tablet, unused) =
         (Rest::plain(&nobody.base).admitted(&rest::device_link(&farm, &dev)), rest::device_link(&farm, &dev));
     let stream = tablet.events(FOLLOW);
@@ -219,15 +223,15 @@ fn the_web_port_evicts_anonymous_connections_but_not_authenticated_ones() {
     let (farm, nobody) = rest::farm_with_web(Plan::default().agents(0));
     let program = nobody.bearing(&rest::api_token(&farm, "--as viewer").1);
     let mut stream = program.events("events?follow=true&types=project.created");
-    let asked = |_| {
+    let connect = |_| {
         let mut stranger = TcpStream::connect(nobody.base.trim_start_matches("http://")).unwrap();
         stranger.write_all(b"GET /api/v1/status HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
         stranger.set_read_timeout(Some(SOON)).unwrap();
         stranger.read_exact(&mut [0; 12]).unwrap();
         stranger
     };
-    let mut crowd: Vec<_> = (0..1100).map(asked).collect();
-    crowd[0].read_to_end(&mut Vec::new()).expect("the first of them is sent away");
+    let mut crowd: Vec<_> = (0..1100).map(connect).collect();
+    crowd[0].read_to_end(&mut Vec::new()).expect("the oldest anonymous connection is closed");
     farm.project("web");
     assert!(stream.any(|(_, data)| data["events"][0]["project"] == "web"));
     program.get("status").ok();

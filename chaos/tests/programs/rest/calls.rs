@@ -43,15 +43,15 @@ fn curl_gets_the_same_by_certificate_and_by_token_in_both_versions_of_http() {
                 &format!("--http{version}"),
                 &url,
             ]);
-            let said = run(curl.args(flags)).ok().stdout;
-            let (body, spoken) = said.rsplit_once('\n').unwrap();
-            assert_eq!((&text(&serde_json::from_str(body).unwrap(), "name"), spoken), (name, version));
+            let output = run(curl.args(flags)).ok().stdout;
+            let (body, used_version) = output.rsplit_once('\n').unwrap();
+            assert_eq!((&text(&serde_json::from_str(body).unwrap(), "name"), used_version), (name, version));
         }
     }
 }
 
 #[test]
-fn a_runner_lives_and_ends_by_the_predecessors_paths_and_by_resources() {
+fn runners_are_launched_and_stopped_through_legacy_paths_and_resource_paths() {
     let farm = LocalFarm::start();
     let api = admin(&farm);
     assert_eq!(api.get("health").ok()["components"][0]["health"], "HEALTH_WELL");
@@ -91,7 +91,7 @@ fn a_runner_lives_and_ends_by_the_predecessors_paths_and_by_resources() {
 }
 
 #[test]
-fn texts_stay_text_and_what_is_no_request_is_refused_with_a_reason() {
+fn hostile_text_is_treated_as_data_and_malformed_requests_are_refused_with_a_reason() {
     let farm = Plan::default().agents(0).start();
     let api = Rest::certified(&farm, &farm.admin_context(), false);
     farm.project("web");
@@ -130,7 +130,7 @@ fn texts_stay_text_and_what_is_no_request_is_refused_with_a_reason() {
 }
 
 #[test]
-fn the_page_comes_compressed_with_its_policy_and_is_not_sent_twice() {
+fn the_page_is_served_compressed_with_a_security_policy_and_an_etag() {
     let farm = Plan::default().agents(0).start();
     let nobody = Rest::anonymous(&farm);
     let page = nobody.request(Method::GET, "/").send().unwrap();
@@ -154,7 +154,7 @@ fn after_a_node_is_removed_an_http_client_needs_only_the_new_ca() {
     let ca = |farm: &LocalFarm| farm.cli(&["context", "ca"]).ok().stdout;
     let (first, (_, token), second) = (ca(&farm), rest::api_token(&farm, "--as viewer"), farm.add_node());
     farm.cli(&["cluster", "remove", &farm.node_id(second)]).ok();
-    eventually_true("the new CA to be believed", SOON, || {
+    eventually_true("the new CA to be trusted", SOON, || {
         run(&mut farm.cli_command_as(&farm.admin_context(), &["status"])).ok();
         let client =
             Rest::trusting(&format!("https://{}", farm.nodes[0].endpoint()), &ca(&farm)).bearing(&token);

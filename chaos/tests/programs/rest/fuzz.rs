@@ -9,8 +9,8 @@ use stratavore_chaos::rest;
 use stratavore_chaos::spawned::Spawned;
 
 #[test]
-fn no_request_made_from_the_description_gets_an_answer_outside_of_it() {
-    // Without hosts, so that no command that it makes up is run.
+fn responses_to_generated_requests_conform_to_the_openapi_description() {
+    // Without hosts, so that no command that the fuzzer generates is run.
     let (farm, nobody) = rest::farm_with_web(Plan::default().agents(0));
     farm.project("web");
     let _waiting = farm.launch("web", &[], &["cat"]);

@@ -16,7 +16,7 @@ fn projects(events: &mut Events, count: usize) -> Vec<Value> {
 }
 
 #[test]
-fn events_go_on_after_the_last_id_without_a_gap_also_over_a_restart() {
+fn events_resume_after_the_last_id_without_a_gap_even_across_a_restart() {
     let mut farm = Plan::default().agents(0).start();
     let (api, path) =
         (Rest::certified(&farm, &farm.admin_context(), false), "events?follow=true&types=project.created");
@@ -31,7 +31,7 @@ fn events_go_on_after_the_last_id_without_a_gap_also_over_a_restart() {
     assert_eq!(
         events.last().unwrap().1["error"]["code"],
         "UNAVAILABLE",
-        "a stream that was cut is not complete"
+        "an interrupted stream must end with an error"
     );
     farm.start_node();
     farm.project("two");
@@ -103,7 +103,9 @@ fn one_token_holds_a_bounded_number_of_streams() {
     let open: Vec<_> = (0..128).map(|_| api.events("events?follow=true")).collect();
     api.get("events").refused(429, "too_many");
     drop(open);
-    stratavore_chaos::eventually::eventually_true("room", stratavore_chaos::eventually::SOON, || {
-        api.get("events").status == 200
-    });
+    stratavore_chaos::eventually::eventually_true(
+        "a free stream",
+        stratavore_chaos::eventually::SOON,
+        || api.get("events").status == 200,
+    );
 }

@@ -21,7 +21,7 @@ fn the_proxy_lets_in_the_one_browser_that_opened_its_link() {
     }
     nobody.login(&other_link).refused(401, "unauthenticated");
     nobody.with("origin", &elsewhere.base).login(&link).refused(403, "foreign_origin");
-    // Only root can be somebody else.
+    // Only root can run curl as another user.
     if rustix::process::geteuid().is_root() {
         let body = json!({"secret": link.split_once('=').unwrap().1}).to_string();
         let mut curl = farm.command("curl".as_ref());
@@ -63,13 +63,13 @@ fn enter_prints_another_link() {
 }
 
 #[test]
-fn the_page_goes_on_through_the_next_node_when_its_own_dies() {
+fn the_page_fails_over_to_another_node_when_its_node_dies() {
     let mut farm = Plan::default().nodes(3).start();
     farm.project("web");
     let runner = farm.running("web", &[], &SHOUTS);
     let (_ui, nobody, link) = rest::ui(&farm);
     let browser = nobody.admitted(&link);
-    // A busy machine may have an election of its own at any time.
+    // The checks below retry, because on a busy machine an unplanned election may happen at any time.
     let terminal = format!("runners/{runner}/terminal?open.steal=true&open.size.rows=24&open.size.cols=80");
     let types = |text: &str| {
         eventually("the terminal's answer", SOON, || {

@@ -56,14 +56,18 @@ fn a_developer_sees_and_ends_only_what_belongs_to_their_project() {
             .await
             .unwrap_err()
     });
-    assert_eq!(refused.code(), tonic::Code::PermissionDenied, "a fork into one's own project");
+    assert_eq!(
+        refused.code(),
+        tonic::Code::PermissionDenied,
+        "forking another project's session must be denied"
+    );
     assert_eq!(by(&farm, "dev", "kill all -o json").ok().items("RunnerList").len(), 2);
     assert_eq!(farm.cli(&words("runners payroll -o json")).ok().items("RunnerList").len(), 2);
     assert!(farm.cli(&words("audit list --actor dev")).ok().stdout.contains("refused"));
 }
 
 #[test]
-fn a_viewer_gets_no_variables_by_any_read() {
+fn no_read_request_shows_environment_variables_to_a_viewer() {
     let farm = LocalFarm::start();
     farm.project("web");
     let runner = farm.running("web", &["-e", "KEY=hunter2"], &["cat"]);
@@ -112,7 +116,7 @@ fn a_demoted_or_removed_user_loses_the_terminal_on_any_node_and_the_runner_stays
 }
 
 #[test]
-fn the_last_admin_stays_and_no_token_or_project_brings_rights_back() {
+fn the_last_admin_cannot_be_removed_and_no_old_token_or_recreated_project_restores_rights() {
     let farm = LocalFarm::start();
     farm.project("web");
     for line in ["users remove admin", "users set admin --as admin --project web"] {
@@ -134,7 +138,7 @@ fn the_last_admin_stays_and_no_token_or_project_brings_rights_back() {
 }
 
 #[test]
-fn a_schedule_has_the_rights_that_its_person_has_when_it_fires() {
+fn a_schedule_fires_with_the_current_rights_of_its_creator() {
     let farm = LocalFarm::start();
     farm.project("web");
     let context = person(&farm, "lead", "--as admin --project web");
@@ -145,7 +149,9 @@ fn a_schedule_has_the_rights_that_its_person_has_when_it_fires() {
     run(&mut farm.cli_command_as(&context, &["launch", "web", "--cron", "* * * * * *", "--", "true"])).ok();
     assert!(farm.cli_until_ok(&words("describe web-1")).stdout.contains("by user/lead"));
     farm.cli(&words("users remove lead")).ok();
-    eventually_true("it to launch no more", SOON, || farm.cli(&["schedules"]).stdout.contains("not_allowed"));
+    eventually_true("the schedule's launches to be denied", SOON, || {
+        farm.cli(&["schedules"]).stdout.contains("not_allowed")
+    });
 }
 
 #[test]

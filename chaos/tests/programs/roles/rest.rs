@@ -12,8 +12,8 @@ use super::table::{Ask, Outcome, walk};
 fn asking(client: Rest) -> Ask {
     let pool = DescriptorPool::decode(stratavore_proto::DESCRIPTORS).unwrap();
     Box::new(move |service, method, encoded| {
-        let shape = pool.get_message_by_name(method.input_type()).unwrap();
-        let body = serde_json::to_value(DynamicMessage::decode(shape, &encoded[..]).unwrap()).unwrap();
+        let descriptor = pool.get_message_by_name(method.input_type()).unwrap();
+        let body = serde_json::to_value(DynamicMessage::decode(descriptor, &encoded[..]).unwrap()).unwrap();
         let path = format!("rpc/{}", method.name());
         // A user who has just lost a role loses the connection too.
         eventually(&path, SOON, || {
@@ -21,22 +21,22 @@ fn asking(client: Rest) -> Ask {
                 client.request(Method::POST, &path).json(&body).send().map_err(|error| error.to_string())?;
             let status = response.status().as_u16();
             // A stream may never end.
-            let said: Value = if status == 200 {
+            let reply: Value = if status == 200 {
                 Value::Null
             } else {
                 response.json().map_err(|error| error.to_string())?
             };
-            let reason = said["error"]["reason"].as_str().unwrap_or_default();
-            assert_eq!(reason == "unknown_path", service == "PeerService", "{path}: {said}");
+            let reason = reply["error"]["reason"].as_str().unwrap_or_default();
+            assert_eq!(reason == "unknown_path", service == "PeerService", "{path}: {reply}");
             assert!(
-                status != 401 && !said["error"]["message"].to_string().contains("the body is not a "),
-                "{path}: {said}"
+                status != 401 && !reply["error"]["message"].to_string().contains("the body is not a "),
+                "{path}: {reply}"
             );
             match reason {
-                "interrupted" => Err(said.to_string()),
+                "interrupted" => Err(reply.to_string()),
                 _ => Ok(Outcome {
                     is_denied: status == 403 || reason == "unknown_path",
-                    said: format!("{status} {said}"),
+                    said: format!("{status} {reply}"),
                 }),
             }
         })

@@ -6,7 +6,7 @@ use stratavore_chaos::sessions::SessionFarm;
 use super::{by, person, words};
 
 #[test]
-fn what_a_project_spends_and_did_is_shown_only_to_its_people() {
+fn a_projects_spending_and_history_are_shown_only_to_its_members() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();
     for project in ["web", "api", "docs"] {
@@ -41,7 +41,7 @@ fn what_a_project_spends_and_did_is_shown_only_to_its_people() {
 }
 
 #[test]
-fn god_goes_beyond_quota_and_budget_but_not_beyond_a_role() {
+fn god_overrides_quotas_and_budgets_but_not_roles() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();
     farm.cli(&words("new web --path /")).ok();
@@ -63,7 +63,7 @@ fn god_goes_beyond_quota_and_budget_but_not_beyond_a_role() {
     by(&farm, "local", "restart web-2").refused(4, &["operator"]);
     farm.cli(&words("resume web-2 -m more")).refused(6, &["is spent"]);
 
-    // Its slot is not available to others, even when it cannot use it.
+    // A `--god` runner does not pass its quota slot to other runners, even when it cannot start.
     farm.cli(&words("launch web --god urgent --name nowhere --label no=host -- cat")).ok();
     farm.cli(&words("launch web --name waits -- cat")).ok();
     let exempt = farm.running("web", &["--god=urgent"], &["cat"]);

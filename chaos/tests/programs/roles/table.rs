@@ -33,8 +33,8 @@ fn table() -> BTreeMap<&'static str, (usize, &'static str)> {
     rows.flatten().collect()
 }
 
-/// A request about the project `web`, as far as its fields can name that. Those that pass change nothing that later ones need:
-/// they lack something else, or meet the runner `waits`.
+/// Encodes a request whose fields refer to the project `web` wherever possible. If it is authorized, it changes nothing that
+/// later requests need: either it is incomplete in some other way, or it targets the pending runner `waits`.
 fn request(
     shape: &DescriptorProto,
     session: &str,
@@ -69,7 +69,7 @@ fn request(
         };
         string::encode(tag, &text, &mut out);
     }
-    // Messages merge when they follow each other.
+    // Concatenated protobuf messages are merged when decoded, so this adds fields to the request.
     out.extend(match shape.name() {
         "KillRunnersRequest" => {
             let request_id = uuid::Uuid::new_v4().to_string();
@@ -118,9 +118,9 @@ fn request(
 /// A user who is logged in with one role.
 pub(super) struct Person {
     pub(super) context: std::path::PathBuf,
-    /// Of `token create`.
+    /// The options that were passed to `token create`.
     pub(super) options: String,
-    /// Whatever `options` say.
+    /// The user's role was removed after the login, regardless of `options`.
     pub(super) has_no_role: bool,
 }
 
@@ -153,7 +153,7 @@ fn every_request_is_open_to_the_roles_that_the_manual_names_and_to_no_other() {
     });
 }
 
-/// Calls every method in every role, in each of the ways that `ways` gives a user.
+/// Calls every method in every role, through each of the named clients that `ways` returns for a user.
 pub(super) fn walk(farm: &LocalFarm, ways: impl Fn(&Person) -> Vec<(&'static str, Ask)>) {
     let session = project_with_session(farm, "web");
     farm.project("other");
@@ -202,13 +202,13 @@ pub(super) fn walk(farm: &LocalFarm, ways: impl Fn(&Person) -> Vec<(&'static str
         for (way, ask) in ways(&Person { context, options, has_no_role: role == "none" }) {
             for (service, method) in &methods {
                 let (needed, place) = table[method.name()];
-                let reaches = held_in == "all" || place == "any" || (place, held_in) == ("project", "web");
+                let in_scope = held_in == "all" || place == "any" || (place, held_in) == ("project", "web");
                 let Outcome { is_denied, said } = ask(
                     service,
                     method,
                     request(shape(method.input_type()), &session, &schedule, (&question, &policy)),
                 );
-                if is_denied == (reaches && rank(role) >= Some(needed)) {
+                if is_denied == (in_scope && rank(role) >= Some(needed)) {
                     wrong.push(format!("{name} by {way}, {}: {said}", method.name()));
                 }
             }

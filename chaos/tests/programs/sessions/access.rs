@@ -1,4 +1,5 @@
-//! Tests of a user's access to a session's work tree with `exec`, `cp` and `forward`, and of which directory each session works in.
+//! Tests of a user's access to a session's work tree with `exec`, `cp` and `forward`, and of which directory each session works
+//! in.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -24,14 +25,14 @@ fn exec_cp_and_forward_work_through_any_node() {
     }
     let mut shell = farm.terminal(&["exec", "web-1"], 20, 70);
     shell.shows("#");
-    let word = format!("{}.{}", 1_000_000, shell.pid());
-    shell.type_bytes(format!("stty size; sleep {word}\r").as_bytes());
+    let marker = format!("{}.{}", 1_000_000, shell.pid());
+    shell.type_bytes(format!("stty size; sleep {marker}\r").as_bytes());
     shell.shows("20 70");
-    eventually_true("the command to run", SOON, || !with_argument(&word).is_empty());
+    eventually_true("the command to run", SOON, || !with_argument(&marker).is_empty());
     shell.signal(rustix::process::Signal::TERM);
     shell.wait();
     eventually_true("the command to end with the person's connection", SOON, || {
-        with_argument(&word).is_empty()
+        with_argument(&marker).is_empty()
     });
 
     let odd_name = "-a $(b) 'c'";

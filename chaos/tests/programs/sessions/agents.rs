@@ -78,7 +78,7 @@ fn sub_agents_compaction_a_cleared_conversation_and_a_torn_line_survive_a_move()
     assert!(request.contains("after the clearing") && !request.contains("gooseberries"));
     farm.beside(&name, "ls ../agent/projects/*/*/subagents/*.jsonl");
     let lines = farm.cli(&["sessions", "export", &name]).ok().json_lines();
-    assert!(lines.len() > 3, "each of them is whole");
+    assert!(lines.len() > 3, "all exported lines must be complete JSON");
     let found = eventually("the search", TIMEOUT, || {
         farm.cli(&["sessions", "--search", "GOOSEBERRIES look", "-o", "json"])
             .ok()

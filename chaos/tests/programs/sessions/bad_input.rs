@@ -76,7 +76,7 @@ fn a_tree_that_is_larger_than_the_store_stays_on_its_host_and_says_so() {
     farm.rest(&name);
     // The restarted agent checks which sessions it may remove from the host.
     stratavore_chaos::processes::signal(farm.agent_pid(0), rustix::process::Signal::KILL);
-    eventually_true("the agent to keep it", TIMEOUT, || {
+    eventually_true("the agent to keep the session's files", TIMEOUT, || {
         farm.agents[0].process.as_ref().unwrap().log().contains("so its files stay")
     });
     assert_eq!(farm.beside(&name, "wc -c <large; rm large; echo small >small"), "5000000\n");
@@ -88,7 +88,7 @@ fn a_tree_that_is_larger_than_the_store_stays_on_its_host_and_says_so() {
 }
 
 #[test]
-fn a_disk_that_fills_loses_the_oldest_stored_tree_and_a_full_one_stops_no_session() {
+fn low_disk_space_evicts_the_oldest_stored_tree_and_a_full_disk_stops_no_session() {
     let mut farm = SessionFarm::start(Plan::default(), 0);
     std::fs::create_dir(farm.disk(0)).unwrap();
     let disk = match Tmpfs::mount(&farm.disk(0), 128) {
@@ -108,8 +108,8 @@ fn a_disk_that_fills_loses_the_oldest_stored_tree_and_a_full_one_stops_no_sessio
     farm.running("web", &["--from", "."], &IDLE);
     farm.beside("web-3", "true");
     farm.laptop("cd ../disk-0; fallocate -l $(($(df -B1 --output=avail . | tail -1) - 3000000)) ballast");
-    eventually_true("room", TIMEOUT, || !old.exists());
-    assert!(new.exists(), "the oldest was enough");
+    eventually_true("the oldest tree to be removed", TIMEOUT, || !old.exists());
+    assert!(new.exists(), "removing the oldest tree freed enough space");
     farm.cli(&["salvage", "export", "web-1", "../saved"]).ok();
     assert_eq!(farm.laptop("wc -c <../saved/zeros"), "12000000\n");
 

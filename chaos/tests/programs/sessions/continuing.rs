@@ -43,7 +43,7 @@ fn s1_one_of_two_simultaneous_resumes_is_refused_and_moves_keep_each_line_once()
 }
 
 #[test]
-fn forks_and_rewinds_go_back_to_a_turn_and_lose_nothing_of_the_present() {
+fn forks_and_rewinds_go_back_to_a_turn_without_losing_later_work() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();
     let name = farm.chat(&[]);

@@ -1,6 +1,6 @@
-//! Tests of hosts that die, stop responding or shut down while they run sessions. Messages such as `run: ls ;; wait: 900` tell the
-//! model stub how to respond. The prefix `s2_` marks a test of rule S2 in docs/protocol.md: what a cut-off host writes after the
-//! session has continued elsewhere is kept, but is not part of the conversation.
+//! Tests of hosts that die, stop responding or shut down while they run sessions. Messages such as `run: ls ;; wait: 900` tell
+//! the model stub how to respond. The prefix `s2_` marks a test of rule S2 in docs/protocol.md: what a cut-off host writes after
+//! the session has continued elsewhere is kept, but is not part of the conversation.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -116,7 +116,11 @@ fn sessions_in_worktrees_keep_their_own_files_through_the_death_of_two_hosts() {
     assert_eq!(ports.len(), 10 * count);
     let late = text(&farm.launch("web", &["--workspace", "worktree"], &super::IDLE), "name");
     farm.await_session(&late, "running", |session| session["state"] == "running");
-    assert_eq!(farm.beside(&late, "ls"), "README\n", "no living host has the directory, but the store has");
+    assert_eq!(
+        farm.beside(&late, "ls"),
+        "README\n",
+        "no living host has the directory, but the store has a copy"
+    );
 }
 
 #[test]
@@ -153,7 +157,7 @@ fn s2_late_work_of_a_cut_off_host_is_kept_separately_and_stops_at_its_deadline()
     let fence: SystemTime = text(&fence, "time").parse::<jiff::Timestamp>().unwrap().try_into().unwrap();
     assert!(
         stubs[0].requests().iter().any(|request| request.body.contains("behind-42")),
-        "it went on while it was cut"
+        "the session kept working while its host was cut off"
     );
     assert!(stubs[0].requests().iter().all(|request| request.at < fence));
     assert!(farm.said(&name, "late", "result").iter().any(|result| result.contains("behind-42")));

@@ -1,5 +1,5 @@
-//! Tests that send files and conversations from a user's own machine (the laptop) to the cluster (the farm), and fetch the results
-//! back.
+//! Tests that send files and conversations from a user's own machine (the laptop) to the cluster (the farm), and fetch the
+//! results back.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;
@@ -74,6 +74,6 @@ fn a_conversation_of_the_laptop_resumes_at_the_farm_with_the_persons_settings_an
     drop(farm.launch("work", &["--from", ".", "--host", "host-1"], &["claude", "-p", "a new session"]));
     assert!(
         farm.request_with("a new session").contains("lingonberries"),
-        "memory is one for the person and project"
+        "a user's sessions in one project share the agent's memory"
     );
 }

@@ -1,6 +1,6 @@
-//! Tests that the session store on the nodes keeps acknowledged data and removes deleted data. The prefixes of test names refer to
-//! rules in docs/protocol.md: a deletion reaches every copy (S3), acknowledged data is on a majority of the nodes (S4), and hosts
-//! resend what the store lacks (S6).
+//! Tests that the session store on the nodes keeps acknowledged data and removes deleted data. The prefixes of test names refer
+//! to rules in docs/protocol.md: a deletion reaches every copy (S3), acknowledged data is on a majority of the nodes (S4), and
+//! hosts resend what the store lacks (S6).
 
 use std::fs;
 
@@ -88,8 +88,8 @@ fn newer_than_the_backup(farm: &SessionFarm) -> String {
     id
 }
 
-/// Serves the work directory of `place` as S3 with rclone, which ends when `place` is dropped. Returns the configuration that uses
-/// it as the archive.
+/// Serves the work directory of `place` as S3 with rclone, which ends when `place` is dropped. Returns the configuration that
+/// uses it as the archive.
 fn serve_s3(place: &LocalFarm) -> String {
     fs::create_dir(place.work().join("bucket")).unwrap();
     let mut rclone =
@@ -187,7 +187,7 @@ fn a_tree_that_goes_back_and_forth_within_a_turn_is_stored_each_time_and_takes_s
         last = farm.await_session("web-1", "stored", |session| session["checkpoint"] != last["checkpoint"]);
     }
     farm.destroy(0);
-    eventually_true("the replaced ones to go", TIMEOUT, || {
+    eventually_true("the replaced checkpoints to be removed", TIMEOUT, || {
         farm.metric(0, "stratavore_store_bytes").is_ok_and(|bytes| bytes < 2.5e6)
     });
     farm.cli(&["pull", "web-1", "--into", "../pulled"]).ok();

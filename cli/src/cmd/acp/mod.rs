@@ -1,5 +1,6 @@
-//! `stratavore acp`: speaks the Agent Client Protocol on stdin and stdout. An editor starts this command as if it were a local coding
-//! agent, but the sessions run on the cluster. This file dispatches the editor's requests and tracks the sessions that it has open.
+//! `stratavore acp`: speaks the Agent Client Protocol on stdin and stdout. An editor starts this command as if it were a local
+//! coding agent, but the sessions run on the cluster. This file dispatches the editor's requests and tracks the sessions that it
+//! has open.
 
 mod prompt;
 mod questions;
@@ -31,7 +32,7 @@ use tokio::sync::Mutex;
 
 use self::prompt::Prompt;
 use self::view::View;
-use self::wire::{Editor, Input, Message};
+use self::wire::{EditorClient, Message, MessageReader};
 use super::{OK, chat, tuning};
 use crate::app::App;
 use crate::args::isolation::Isolation;
@@ -46,27 +47,27 @@ const LISTED_MAX: usize = 200;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AcpArgs {
-    /// The project of the sessions; it is made if it is missing.
+    /// The project of the sessions; it is created if it does not exist.
     #[arg(value_name = "PROJECT", add = complete::projects())]
     project: String,
-    /// The adapter; by default the one that knows the command, else the project's, else claude.
-    #[arg(long, value_parser = value::agent())]
+    /// The kind of coding agent. By default it is inferred from COMMAND, or else taken from the project, or else claude.
+    #[arg(long, value_parser = value::coding_agent_parser())]
     agent: Option<Kind>,
     #[command(flatten)]
     tuning: tuning::TuningArgs,
-    /// Set an environment variable; without a value it is copied from this shell.
-    #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::env_var)]
+    /// Set an environment variable; with only KEY, the value is copied from this shell.
+    #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::parse_env_var)]
     env: Vec<(String, String)>,
-    /// Only on this host.
+    /// Run sessions only on this host.
     #[arg(long, value_name = "HOST", add = complete::hosts())]
     host: Option<String>,
-    /// Only on hosts with this label.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::pair)]
+    /// Run sessions only on hosts with this label.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::parse_key_value)]
     labels: Vec<(String, String)>,
-    /// `user`: under an account of your own on the host. By default what the project requires.
+    /// With `user`, sessions run under your own Unix account on the host. The default is what the project requires.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
-    /// The agent's command; by default the project's.
+    /// The command that starts the coding agent; by default the project's command.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
@@ -74,30 +75,33 @@ pub(crate) struct AcpArgs {
 /// A session that the editor has open.
 struct OpenSession {
     /// The session's id in the cluster.
-    session: String,
-    /// What the editor has been shown of the session. A running prompt holds this lock, so a session handles one prompt at a time.
+    session_id: String,
+    /// What the editor has been shown of the session. A running prompt holds this lock, so a session handles one prompt at a
+    /// time.
     view: Mutex<View>,
     /// The sequence number of the editor's latest cancellation. It cancels the prompts with a lower number.
-    cancelled_by: Cell<u64>,
-    /// This editor started or resumed the session, so closing it in the editor may stop it.
+    cancelled_before: Cell<u64>,
+    /// Whether this editor started the session's coding agent, by creating the session or by sending a prompt while the agent was
+    /// not running. Only then is the session stopped when the editor closes it.
     started_here: Cell<bool>,
 }
 
 struct Server<'a> {
     app: &'a App,
     args: AcpArgs,
-    editor: Editor,
-    /// Keyed by the session id that the editor uses.
+    editor: EditorClient,
+    /// Keyed by the id that the editor uses. For a loaded session, this is whatever text the editor gave to identify it, so it
+    /// can differ from [`OpenSession::session_id`].
     open_sessions: RefCell<BTreeMap<String, Rc<OpenSession>>>,
 }
 
-/// Serves until stdin ends.
+/// Handles the editor's messages until stdin is closed.
 pub(crate) async fn run(app: &App, args: AcpArgs) -> Result<ExitCode> {
-    // `--god`, an operator's exemption from quotas and budgets, is not available here.
-    chat::refuse_god(app)?;
+    // Refuse the global flag `--god`, which would exempt the sessions from quotas and budgets.
+    chat::refuse_god_flag(app)?;
     args.tuning.check()?;
-    let server = Server { app, args, editor: Editor::default(), open_sessions: RefCell::default() };
-    let (mut input, mut requests) = (Input::new(), FuturesUnordered::new());
+    let server = Server { app, args, editor: EditorClient::default(), open_sessions: RefCell::default() };
+    let (mut input, mut requests) = (MessageReader::new(), FuturesUnordered::new());
     // `sequence` orders the editor's messages, so that a cancellation affects only earlier prompts.
     for sequence in 1.. {
         let message = tokio::select! {
@@ -108,38 +112,42 @@ pub(crate) async fn run(app: &App, args: AcpArgs) -> Result<ExitCode> {
         match message {
             None => break,
             Some(Message::Request { id, .. }) if requests.len() >= REQUESTS_MAX => {
-                wire::reply(&id, Err(Error::internal_error().data(json!("too many requests at a time"))));
+                wire::send_response(
+                    &id,
+                    Err(Error::internal_error().data(json!("too many requests at a time"))),
+                );
             }
             Some(Message::Request { id, method, params }) => {
-                requests.push(server.serve(sequence, id, method, params))
+                requests.push(server.handle_request(sequence, id, method, params))
             }
             Some(Message::Notification { method, params }) if method == "session/cancel" => {
                 server.cancel(params["sessionId"].as_str().unwrap_or_default(), sequence);
             }
             Some(Message::Notification { .. }) => {}
             Some(Message::Response { id, result }) => server.editor.receive_response(&id, result),
-            Some(Message::Invalid(error)) => wire::reply(&Value::Null, Err(error)),
+            Some(Message::Invalid(error)) => wire::send_response(&Value::Null, Err(error)),
         }
     }
-    // Sessions with a prompt in progress keep running. Find the others before dropping the requests, which unlocks every view.
+    // Sessions with a prompt in progress keep running; only idle ones are stopped. A session is idle if its `view` is not locked.
+    // Check that before dropping the requests, because dropping them unlocks every `view`.
     let idle: Vec<_> =
         server.open_sessions.borrow().values().filter(|open| open.view.try_lock().is_ok()).cloned().collect();
     drop(requests);
     for open in idle {
-        Box::pin(server.release(&open)).await?;
+        Box::pin(server.stop_if_unneeded(&open)).await?;
     }
     OK
 }
 
 fn parse<T: DeserializeOwned>(params: Value) -> Result<T> {
     serde_json::from_value(params).map_err(|error| {
-        Failure::usage("the parameters do not fit the method")
+        Failure::usage("the request's parameters are not valid for its method")
             .cause(error.to_string().chars().take(300).collect::<String>())
             .next("use version 1 of the Agent Client Protocol")
     })
 }
 
-fn initialize(_: &InitializeRequest) -> Value {
+fn initialize_response(_: &InitializeRequest) -> Value {
     let sessions = SessionCapabilities::new()
         .list(SessionListCapabilities::new())
         .close(SessionCloseCapabilities::new());
@@ -157,33 +165,35 @@ fn check_cwd(cwd: &Path) -> Result<()> {
     }
     Err(Failure::usage("cannot open a session")
         .cause("cwd is not an absolute path")
-        .next("give the editor's directory"))
+        .next("send the absolute path of the editor's directory as cwd"))
 }
 
 impl Server<'_> {
-    async fn serve(&self, sequence: u64, id: Value, method: String, params: Value) {
+    async fn handle_request(&self, sequence: u64, id: Value, method: String, params: Value) {
         let requested_id = params["sessionId"].clone();
         let Some(outcome) = Box::pin(self.dispatch(sequence, &method, params)).await.transpose() else {
-            return wire::reply(&id, Err(Error::method_not_found()));
+            return wire::send_response(&id, Err(Error::method_not_found()));
         };
-        let opened = match (method.as_str(), &outcome) {
+        let opened_session_id = match (method.as_str(), &outcome) {
             ("session/new", Ok(result)) => result["sessionId"].clone(),
             ("session/load", Ok(_)) => requested_id,
             _ => Value::Null,
         };
-        wire::reply(&id, outcome.map_err(|failure| wire::error(&failure)));
-        // Announce the slash commands after the reply, because the editor learns the session's id from the reply.
-        if let Value::String(session) = opened {
-            let update =
-                SessionUpdate::AvailableCommandsUpdate(AvailableCommandsUpdate::new(prompt::commands()));
-            wire::notify("session/update", SessionNotification::new(session, update));
+        wire::send_response(&id, outcome.map_err(|failure| wire::to_rpc_error(&failure)));
+        // Announce the commands that the user can type after a slash. This must follow the reply, which tells the editor the
+        // session's id.
+        if let Value::String(session) = opened_session_id {
+            let update = SessionUpdate::AvailableCommandsUpdate(AvailableCommandsUpdate::new(
+                prompt::slash_commands(),
+            ));
+            wire::send_notification("session/update", SessionNotification::new(session, update));
         }
     }
 
-    /// Handles a request. Returns `None` for an unknown method.
+    /// Calls the handler for `method`. Returns `None` for an unknown method.
     async fn dispatch(&self, sequence: u64, method: &str, params: Value) -> Result<Option<Value>> {
         Ok(Some(match method {
-            "initialize" => initialize(&parse(params)?),
+            "initialize" => initialize_response(&parse(params)?),
             "session/new" => Box::pin(self.new_session(parse(params)?)).await?,
             "session/load" => Box::pin(self.load(parse(params)?)).await?,
             "session/list" => Box::pin(self.list(params["cwd"].as_str())).await?,
@@ -202,16 +212,18 @@ impl Server<'_> {
         }
         let AcpArgs { project, agent, tuning, env, host, labels, isolation, command } = self.args.clone();
         let mut args = chat::launch_args(&project, &[])?;
+        // `from` is the directory that is uploaded as the session's files. `tuning` holds the model and the token limit.
         (args.session.agent, args.session.from, args.tuning) = (agent, Some(request.cwd.clone()), tuning);
         (args.env, args.host, args.labels, args.isolation, args.command) =
             (env, host, labels, isolation, command);
         let (first_message, started_here) = ("", true);
         let session = Box::pin(chat::start(self.app, args, first_message)).await?;
-        self.remember(&session, View::new(session.id.clone(), request.cwd), started_here);
+        self.add_open_session(&session, View::new(session.id.clone(), request.cwd), started_here);
         Ok(json!(NewSessionResponse::new(session.id)))
     }
 
-    /// Replays a session's conversation to the editor. A session without a runner is resumed only by the next prompt.
+    /// Replays a session's conversation to the editor. If the session's coding agent is not running, this does not start it; the
+    /// next prompt does.
     async fn load(&self, request: LoadSessionRequest) -> Result<Value> {
         check_cwd(&request.cwd)?;
         let id = request.session_id.to_string();
@@ -219,46 +231,51 @@ impl Server<'_> {
         if session.project != self.args.project {
             return Err(Failure::new(Exit::NotFound, format!("cannot load {}", session.name))
                 .cause(format!("it belongs to project {}", session.project))
-                .next(format!("let the editor start stratavore acp {}", session.project)));
+                .next(format!("configure the editor to run `stratavore acp {}`", session.project)));
         }
         let already_open = self.find_open(&id).ok();
         if already_open.as_ref().is_some_and(|open| open.view.try_lock().is_err()) {
             return Err(prompt_in_progress());
         }
         let mut view = View::new(id, request.cwd);
+        // The view is new, so this sends the whole recorded conversation.
         Box::pin(view.show_new_records(self.app, &session)).await?;
-        let since_start = true;
-        if let Err(failure) = Box::pin(view.show_changes(self.app, &session, since_start)).await {
-            view.note(&failure.render());
+        let since_session_start = true;
+        if let Err(failure) = Box::pin(view.show_file_changes(self.app, &session, since_session_start)).await
+        {
+            view.show_note(&failure.render());
         }
-        self.remember(&session, view, already_open.is_some_and(|open| open.started_here.get()));
+        self.add_open_session(&session, view, already_open.is_some_and(|open| open.started_here.get()));
         Ok(json!({}))
     }
 
-    fn remember(&self, session: &Session, view: View, started_here: bool) {
+    fn add_open_session(&self, session: &Session, view: View, started_here: bool) {
         let id = view.id.clone();
         let open = OpenSession {
-            session: session.id.clone(),
+            session_id: session.id.clone(),
             view: view.into(),
-            cancelled_by: 0.into(),
+            cancelled_before: 0.into(),
             started_here: started_here.into(),
         };
         self.open_sessions.borrow_mut().insert(id, Rc::new(open));
     }
 
-    /// Lists the project's sessions. They have no directory on this machine, so each is reported with the directory that the editor asks
-    /// about.
+    /// Lists the project's sessions. They have no directory on this machine, so each is reported with the directory that the
+    /// editor asks about.
     async fn list(&self, cwd: Option<&str>) -> Result<Value> {
         let cwd = cwd.map_or_else(|| std::env::current_dir().unwrap_or_default(), PathBuf::from);
         let request = ListSessionsRequest { project: self.args.project.clone(), ..Default::default() };
         let (all, _) = session::list(self.app, request).await?;
         let info = |session: &Session| {
-            let title = format!("{}: {}", session.name, filter::one_line(&session::summary(session).title));
-            let at = crate::view::time::rfc3339(session.active_at_unix_ms);
-            SessionInfo::new(session.id.clone(), cwd.clone()).title(title).updated_at(at)
+            let title =
+                format!("{}: {}", session.name, filter::one_line(&session::latest_report(session).title));
+            let updated_at = crate::view::time::format_rfc3339(session.active_at_unix_ms);
+            SessionInfo::new(session.id.clone(), cwd.clone()).title(title).updated_at(updated_at)
         };
-        let agent_sessions = all.iter().filter(|session| session::kind(session) != Kind::Command);
-        Ok(json!(ListSessionsResponse::new(agent_sessions.take(LISTED_MAX).map(info).collect())))
+        // Leave out sessions that run a plain command instead of a coding agent.
+        let coding_agent_sessions =
+            all.iter().filter(|session| session::coding_agent_kind(session) != Kind::Command);
+        Ok(json!(ListSessionsResponse::new(coding_agent_sessions.take(LISTED_MAX).map(info).collect())))
     }
 
     fn find_open(&self, id: &str) -> Result<Rc<OpenSession>> {
@@ -272,23 +289,24 @@ impl Server<'_> {
     async fn prompt(&self, sequence: u64, request: PromptRequest) -> Result<Value> {
         let open = self.find_open(&request.session_id.to_string())?;
         let mut view = open.view.try_lock().map_err(|_| prompt_in_progress())?;
-        let message = text::message(&request.prompt, &view.cwd)?;
-        let is_cancelled = || open.cancelled_by.get() > sequence;
+        let message = text::prompt_to_message(&request.prompt, &view.cwd)?;
+        let is_cancelled = || open.cancelled_before.get() > sequence;
         let prompt = Prompt {
             app: self.app,
             editor: &self.editor,
             view: &mut view,
-            session: &open.session,
+            session: &open.session_id,
             message: &message,
             is_cancelled: &is_cancelled,
-            has_started: &open.started_here,
+            started_here: &open.started_here,
         };
         let reason = Box::pin(prompt.run()).await?;
         Ok(json!(PromptResponse::new(reason)))
     }
 
     fn cancel(&self, id: &str, sequence: u64) {
-        self.find_open(id).iter().for_each(|open| open.cancelled_by.set(sequence));
+        self.find_open(id).iter().for_each(|open| open.cancelled_before.set(sequence));
+        // Wake the running prompts, so that they notice the cancellation at once.
         self.editor.wakeup.notify_waiters();
     }
 
@@ -298,20 +316,23 @@ impl Server<'_> {
         self.cancel(&id, sequence);
         let _prompt_is_over = open.view.lock().await;
         self.open_sessions.borrow_mut().remove(&id);
-        Box::pin(self.release(&open)).await.map(|()| json!({}))
+        Box::pin(self.stop_if_unneeded(&open)).await.map(|()| json!({}))
     }
 
-    /// Stops a session that this editor started, to free its quota. A session keeps running if somebody is attached to it, or if it is
-    /// busy with a message.
-    async fn release(&self, open: &OpenSession) -> Result<()> {
+    /// Stops a session whose coding agent this editor started, so that it no longer counts against a quota. The session keeps
+    /// running if somebody is attached to its terminal, or if it is busy with a message.
+    async fn stop_if_unneeded(&self, open: &OpenSession) -> Result<()> {
         if !open.started_here.get() {
             return Ok(());
         }
-        let session = session::get(self.app, &open.session).await?;
-        let summary = session::summary(&session);
-        // `own_id` is the agent program's id for the conversation. It is empty until the conversation begins.
-        let is_unused = summary.own_id.is_empty() && session::spec(&session).message.is_empty();
-        if !summary.attached && (is_unused || !chat::is_busy(&session)) {
+        let session = session::get(self.app, &open.session_id).await?;
+        let summary = session::latest_report(&session);
+        // The coding agent chooses this id when the conversation begins. Until then it is empty.
+        let conversation_id = &summary.own_id;
+        let has_no_first_message = session::session_launch_settings(&session).message.is_empty();
+        let has_no_conversation = conversation_id.is_empty() && has_no_first_message;
+        // `is_busy` is also true while the session is starting. Without a conversation, though, a stop interrupts nothing.
+        if !summary.attached && (has_no_conversation || !chat::is_busy(&session)) {
             chat::stop(self.app, &session).await
         } else {
             Ok(())
@@ -321,6 +342,6 @@ impl Server<'_> {
 
 fn prompt_in_progress() -> Failure {
     Failure::new(Exit::Conflict, "the session is already working on a prompt")
-        .cause("it takes one at a time")
-        .next("wait for it to finish, or cancel it")
+        .cause("a session handles one prompt at a time")
+        .next("wait for the prompt to finish, or cancel it")
 }

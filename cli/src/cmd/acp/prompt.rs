@@ -1,8 +1,13 @@
-//! Handles one prompt from an editor, for `stratavore acp`, which speaks the Agent Client Protocol (ACP). It waits until the session is
-//! idle, sends the message, and shows the agent's work until the turn is over. A *turn* is the agent's work on one message.
+//! Handles one prompt from an editor, for `stratavore acp`, which speaks the Agent Client Protocol (ACP). The prompt's message
+//! goes to a *session*, a conversation with a coding agent on one of the cluster's hosts. This module waits until the session is
+//! idle, sends the message, and shows the coding agent's work until the turn is over. A *turn* is the coding agent's work on one
+//! message.
 //!
-//! All progress is polled from the cluster and not streamed from the session's host, so a prompt survives the failure of a node and a
-//! move to another host.
+//! A session is *live* while it has a *runner*, the cluster's job that runs the coding agent. *Resuming* a session gives it a new
+//! runner.
+//!
+//! Progress is polled from the cluster's nodes instead of being streamed from the session's host. A prompt therefore continues if
+//! a node fails, or if the session moves to another host.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -14,7 +19,7 @@ use stratavore_proto::v1::{GetRunnerResponse, RunnerState, Session};
 
 use super::questions::Questions;
 use super::view::View;
-use super::wire::Editor;
+use super::wire::EditorClient;
 use crate::app::App;
 use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::cmd::{describe, pull, resume};
@@ -24,43 +29,48 @@ use crate::session::{self, tunnel};
 /// The bounds of the poll interval, which grows while nothing happens.
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(1);
-/// The editor is told why the session is blocked only after this long, because every start and every election blocks it briefly.
+/// The editor is told why the session is blocked only after this long, because a session is blocked briefly whenever it starts
+/// and whenever the cluster elects a leader.
 const REPORT_BLOCKED_AFTER: Duration = Duration::from_secs(3);
-/// A cancellation is repeated at this interval, because an agent that has only just received the message may miss the first one.
+/// A cancellation is repeated at this interval, because a coding agent that has only just received the message might miss the
+/// first cancellation.
 const CANCEL_INTERVAL: Duration = Duration::from_secs(2);
-/// This long after a cancellation, the editor gets its reply even if the session has not stopped working.
+/// How long a cancelled prompt waits for the turn to end. After that, the editor gets its reply even if the session is still
+/// busy.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The slash commands that this program handles itself.
-pub(super) fn commands() -> Vec<AvailableCommand> {
+/// The slash commands that `stratavore acp` handles itself instead of sending them to the coding agent.
+pub(super) fn slash_commands() -> Vec<AvailableCommand> {
     vec![
-        AvailableCommand::new("pull", "Bring the session's work here as a branch: /pull [BRANCH]"),
-        AvailableCommand::new("diff", "Show all that the session has changed"),
+        AvailableCommand::new("pull", "Fetch the session's work into a local Git branch: /pull [BRANCH]"),
+        AvailableCommand::new("diff", "Show all file changes that the session has made"),
     ]
 }
 
 /// One message from the editor, and what is needed to handle it.
 pub(super) struct Prompt<'a> {
     pub(super) app: &'a App,
-    pub(super) editor: &'a Editor,
+    pub(super) editor: &'a EditorClient,
+    /// Sends the session's output to the editor.
     pub(super) view: &'a mut View,
     /// Identifies the session in calls to the cluster.
     pub(super) session: &'a str,
     pub(super) message: &'a str,
     pub(super) is_cancelled: &'a dyn Fn() -> bool,
-    /// Set when the prompt has resumed the session. Closing the session in the editor may then stop it.
-    pub(super) has_started: &'a Cell<bool>,
+    /// Whether this editor has started or resumed the session. Only then does closing the session in the editor stop its runner.
+    /// The prompt sets this flag if it resumes the session.
+    pub(super) started_here: &'a Cell<bool>,
 }
 
 /// The progress of a prompt.
 #[derive(Default)]
 struct Progress {
-    /// None until the message is sent.
+    /// `None` until the message is sent.
     turn: Option<Turn>,
-    /// This prompt has resumed the session without the message, which was too long to be part of the resume request.
-    was_resumed: bool,
-    cancelled_at: Option<Instant>,
-    /// The last reason for waiting that the editor was shown.
+    /// Whether the session was resumed without the message, because the message was too long for the resume request.
+    was_resumed_without_message: bool,
+    last_cancel_sent_at: Option<Instant>,
+    /// The reason for being blocked that the editor was last shown.
     reported_reason: String,
     blocked_since: Option<Instant>,
 }
@@ -74,8 +84,8 @@ impl Prompt<'_> {
             _ => {}
         }
         let is_cancelled = self.is_cancelled;
-        // Completes once a cancellation has been waiting for too long.
-        let give_up = async {
+        // Completes `CANCEL_TIMEOUT` after the prompt was cancelled.
+        let cancel_timeout = async {
             while !is_cancelled() {
                 tokio::time::sleep(POLL_MAX).await;
             }
@@ -83,14 +93,16 @@ impl Prompt<'_> {
         };
         let outcome = tokio::select! {
             outcome = Box::pin(self.run_turn()) => outcome,
-            () = give_up => Err(Failure::new(Exit::Timeout, "the session has not stopped, and may go on")
-                .cause("it is not running, or cannot be reached")
+            () = cancel_timeout => Err(Failure::new(Exit::Timeout, "the cancellation timed out, so the turn might continue")
+                .cause("the session is not running, or cannot be reached")
                 .next(format!("stratavore kill {}", self.session))),
         };
+        // While `expects_echo` is set, the view skips the next user message in the conversation, because the editor already shows
+        // it. The prompt is now over, so any later user message comes from another client and must be shown.
         self.view.expects_echo = false;
         // ACP requires a cancelled prompt to end with `Cancelled`, and not with an error.
         if is_cancelled() {
-            outcome.err().inspect(|failure| self.view.note(&failure.render()));
+            outcome.err().inspect(|failure| self.view.show_note(&failure.render()));
             return Ok(StopReason::Cancelled);
         }
         outcome.map(|()| StopReason::EndTurn)
@@ -98,15 +110,15 @@ impl Prompt<'_> {
 
     async fn run_turn(&mut self) -> Result<()> {
         let (mut progress, mut questions) = (Progress::default(), Questions::new(self.editor));
-        let mut active_at = Instant::now();
+        let mut last_activity_at = Instant::now();
         loop {
             match Box::pin(self.poll(&mut questions)).await {
-                Ok((session, has_new_entries)) => {
-                    if has_new_entries {
-                        active_at = Instant::now();
+                Ok((session, has_new_records)) => {
+                    if has_new_records {
+                        last_activity_at = Instant::now();
                     }
-                    self.report_blocked(&mut progress, why_blocked(&session));
-                    if Box::pin(self.step(&mut progress, &session)).await? {
+                    self.report_blocked(&mut progress, blocked_reason(&session));
+                    if Box::pin(self.advance_turn(&mut progress, &session)).await? {
                         return Ok(());
                     }
                 }
@@ -115,40 +127,42 @@ impl Prompt<'_> {
                 }
                 Err(failure) => return Err(failure),
             }
-            // The editor ends the pause early when it answers a question or cancels.
-            let pause = (active_at.elapsed() / 20).clamp(POLL_MIN, POLL_MAX);
+            // The pause ends early when the user answers a question or cancels in the editor.
+            let pause = (last_activity_at.elapsed() / 20).clamp(POLL_MIN, POLL_MAX);
             tokio::time::timeout(pause, self.editor.wakeup.notified()).await.ok();
         }
     }
 
-    /// Reads the session's record, shows new conversation entries, and updates the questions. Returns the record, and whether there were
-    /// new entries.
+    /// Fetches the session's status, shows the new records of its conversation, and exchanges the coding agent's questions and
+    /// the user's answers with the editor. Returns the status, and whether there were new records.
     ///
-    /// The record is read first. A host stores the conversation before it updates the record, so all entries of a turn that the record
-    /// reports as ended are shown.
+    /// The status must be fetched first. A host stores the conversation before it updates the status. So if the status says that
+    /// a turn has ended, the records that are read afterwards include the whole turn.
     async fn poll(&mut self, questions: &mut Questions<'_>) -> Result<(Session, bool)> {
         let session = session::get(self.app, self.session).await?;
-        let has_new_entries = Box::pin(self.view.show_new_records(self.app, &session)).await?;
+        let has_new_records = Box::pin(self.view.show_new_records(self.app, &session)).await?;
         if !(self.is_cancelled)() {
             Box::pin(questions.sync(self.app, &session, self.view)).await?;
         }
-        Ok((session, has_new_entries))
+        Ok((session, has_new_records))
     }
 
-    /// Tells the editor why the session is blocked, once that has lasted a while. An empty `why` means that it is not blocked.
-    fn report_blocked(&self, progress: &mut Progress, why: String) {
-        if why.is_empty() {
+    /// Tells the editor why the session is blocked, once it has been blocked for [`REPORT_BLOCKED_AFTER`]. An empty `reason`
+    /// means that the session is not blocked.
+    fn report_blocked(&self, progress: &mut Progress, reason: String) {
+        if reason.is_empty() {
             progress.blocked_since = None;
         } else if progress.blocked_since.get_or_insert_with(Instant::now).elapsed() >= REPORT_BLOCKED_AFTER
-            && why != progress.reported_reason
+            && reason != progress.reported_reason
         {
-            self.view.note(&why);
-            progress.reported_reason = why;
+            self.view.show_note(&reason);
+            progress.reported_reason = reason;
         }
     }
 
-    /// Sends the message or a cancellation if one is due. Returns true when the prompt is over.
-    async fn step(&mut self, progress: &mut Progress, session: &Session) -> Result<bool> {
+    /// Sends the message or a cancellation, if either is due. When the turn is over, shows its file changes. Returns true when
+    /// the prompt is finished.
+    async fn advance_turn(&mut self, progress: &mut Progress, session: &Session) -> Result<bool> {
         let (app, is_cancelled) = (self.app, (self.is_cancelled)());
         let Some(turn) = &mut progress.turn else {
             if !is_cancelled && !chat::is_busy(session) {
@@ -157,98 +171,113 @@ impl Prompt<'_> {
             return Ok(is_cancelled);
         };
         if turn.is_over(session, Instant::now()) && !Box::pin(is_runner_stopping(app, session)).await {
-            let since_start = false;
-            if let Err(failure) = Box::pin(self.view.show_changes(app, session, since_start)).await {
-                self.view.note(&failure.render());
+            let since_session_start = false;
+            if let Err(failure) =
+                Box::pin(self.view.show_file_changes(app, session, since_session_start)).await
+            {
+                self.view.show_note(&failure.render());
             }
             return if is_cancelled { Ok(true) } else { check_finished(turn, session).map(|()| true) };
         }
-        if is_cancelled && progress.cancelled_at.is_none_or(|at| at.elapsed() > CANCEL_INTERVAL) {
-            // A cancelled turn may end without raising the session's count of turns.
-            (turn.may_be_uncounted, progress.cancelled_at) = (true, Some(Instant::now()));
-            // A session that is not running yet gets the cancellation at the next attempt.
-            Box::pin(chat::send_order(app, session, &ChatCommand::Cancel)).await.ok();
+        if is_cancelled && progress.last_cancel_sent_at.is_none_or(|at| at.elapsed() > CANCEL_INTERVAL) {
+            // `Turn` normally recognizes a finished turn by a rise in the session's count of turns. A cancelled turn might end
+            // without raising that count.
+            (turn.may_be_uncounted, progress.last_cancel_sent_at) = (true, Some(Instant::now()));
+            // Sending fails if the session is not running yet. The error is ignored, because the cancellation is repeated.
+            Box::pin(chat::send_chat_command(app, session, &ChatCommand::Cancel)).await.ok();
         }
         Ok(false)
     }
 
-    /// Sends the message. A session that is not live is resumed, with the message if that fits into the resume request.
+    /// Sends the message. If the session is not live, it is resumed. A short message is included in the resume request. A long
+    /// message is sent by a later call, once the session is live.
     async fn send(&mut self, progress: &mut Progress, session: &Session) -> Result<()> {
         // If the session has ended again before it got the message, give up. Otherwise it would be resumed endlessly.
-        if !session.live && progress.was_resumed {
-            return Err(unfinished_turn(session));
+        if !session.live && progress.was_resumed_without_message {
+            return Err(unfinished_turn_error(session));
         }
+        // Let the resumed session wait in the queue if it cannot start at once.
         let no_queue = false;
         if session.live || self.message.len() <= FIRST_MESSAGE_BYTES_MAX {
             let turn = Box::pin(chat::send_message(self.app, session, self.message, no_queue)).await?;
             progress.turn = Some(turn);
+            // The message will appear in the stored conversation. The editor already shows it, so the view must skip it.
             self.view.expects_echo = true;
         } else {
-            Box::pin(resume::as_chat(self.app, &session.id, None, no_queue)).await?;
-            progress.was_resumed = true;
+            Box::pin(resume::resume_as_chat(self.app, &session.id, None, no_queue)).await?;
+            progress.was_resumed_without_message = true;
         }
-        self.has_started.set(self.has_started.get() || !session.live);
+        self.started_here.set(self.started_here.get() || !session.live);
         Ok(())
     }
 
     async fn pull(&mut self, branch: Option<&str>) -> Result<StopReason> {
-        let args = pull::PullArgs::of(self.session, branch);
-        self.view.note(&Box::pin(pull::pull_session(self.app, &self.view.cwd, args)).await?.0);
+        let args = pull::PullArgs::for_session(self.session, branch);
+        let summary = Box::pin(pull::pull_session(self.app, &self.view.cwd, args)).await?.0;
+        self.view.show_note(&summary);
         Ok(StopReason::EndTurn)
     }
 
-    /// Handles `/diff`. The host of a live session is first asked for a checkpoint, a snapshot of the session's present files.
+    /// Handles `/diff`. The host of a live session is first asked for a checkpoint, a snapshot of the session's current files.
     async fn diff(&mut self) -> Result<StopReason> {
         let session = session::get(self.app, self.session).await?;
         if session.live
             && Box::pin(tunnel::run_on_host(self.app, &session, Purpose::Checkpoint(true))).await.is_err()
         {
-            self.view.note("its host cannot store the current files, so these are from its last checkpoint");
+            self.view.show_note(
+                "the host cannot store the current files, so the diff is from the session's last checkpoint",
+            );
         }
         Box::pin(self.view.show_new_records(self.app, &session)).await?;
-        let since_start = true;
-        if !Box::pin(self.view.show_changes(self.app, &session, since_start)).await? {
-            self.view.note("no files have changed");
+        let since_session_start = true;
+        if !Box::pin(self.view.show_file_changes(self.app, &session, since_session_start)).await? {
+            self.view.show_note("no files have changed");
         }
         Ok(StopReason::EndTurn)
     }
 }
 
-/// Whether the session's runner may be stopping, as it does for a move to another host. The session then looks idle, but continues its
-/// turn on the new host.
+/// Whether the session's runner might be stopping, which happens when the session moves to another host. The session then looks
+/// idle, but continues its turn on the new host. The result is also true if the runner's state cannot be fetched.
 async fn is_runner_stopping(app: &App, session: &Session) -> bool {
-    let is_running =
-        |found: GetRunnerResponse| found.runner.is_some_and(|runner| runner.state() == RunnerState::Running);
-    session.live && !describe::get(app, &session.runner).await.is_ok_and(is_running)
+    let is_running = |response: GetRunnerResponse| {
+        response.runner.is_some_and(|runner| runner.state() == RunnerState::Running)
+    };
+    session.live && !describe::fetch_runner(app, &session.runner).await.is_ok_and(is_running)
 }
 
-/// Why the session is blocked; empty while it makes progress.
-fn why_blocked(session: &Session) -> String {
+/// Why the session is blocked, or an empty string if it is not.
+fn blocked_reason(session: &Session) -> String {
     let name = &session.name;
     match session.state.as_str() {
         "pending" => {
-            format!("{name} waits for a host or a place in the quota; why: stratavore explain {name}")
+            format!(
+                "{name} waits for a host or a place in the quota; run `stratavore explain {name}` for details"
+            )
         }
-        "lost" => format!("{name} lost its host; it resumes when the host is back, or on another one"),
-        "parked" => format!("{name} is parked: {}", session::summary(session).detail),
-        "throttled" => format!("{name} waits for the rate limit of its provider"),
+        "lost" => format!("{name} lost its host; it continues when that host is back, or on another host"),
+        // A parked session is suspended, for example because its spending budget is used up.
+        "parked" => format!("{name} is parked: {}", session::latest_report(session).detail),
+        "throttled" => format!("{name} waits for the rate limit of its model provider"),
         _ => String::new(),
     }
 }
 
+/// Fails if the session has failed, or if the coding agent has not handled the message. The latter happens if the message was
+/// lost in a host failure, or if the coding agent exited first.
 fn check_finished(turn: &Turn, session: &Session) -> Result<()> {
-    if session.state == "failed" || !turn.has_happened(session) {
-        Err(unfinished_turn(session))
+    if session.state == "failed" || !turn.was_handled(session) {
+        Err(unfinished_turn_error(session))
     } else {
         Ok(())
     }
 }
 
-fn unfinished_turn(session: &Session) -> Failure {
+fn unfinished_turn_error(session: &Session) -> Failure {
     let cause = match session.state.as_str() {
-        "failed" => session::summary(session).detail,
-        "idle" => "the message has not reached it, or was lost with its host".into(),
-        _ => "it was stopped".into(),
+        "failed" => session::latest_report(session).detail,
+        "idle" => "the message has not reached the session, or was lost when the host failed".into(),
+        _ => "the session was stopped".into(),
     };
     Failure::new(Exit::Generic, format!("{} has not finished the turn", session.name))
         .cause(cause)

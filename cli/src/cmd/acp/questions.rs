@@ -1,6 +1,8 @@
-//! Shows an agent's open questions in the editor as permission requests of the Agent Client Protocol (ACP), and sends the user's choices
-//! to the cluster. The questions come from the inbox, the cluster's list of everything that agents ask. A user may also answer them
-//! elsewhere, such as on the web page, and the editor's request is then withdrawn.
+//! Shows a coding agent's open questions in the user's editor, and sends the user's choices to the cluster. Each question is sent
+//! to the editor as a permission request of the Agent Client Protocol (ACP).
+//!
+//! The questions come from the inbox, the cluster's list of everything that coding agents ask. If someone answers a question
+//! elsewhere, such as on the cluster's web page, the permission request is withdrawn.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +16,8 @@ use stratavore_proto::v1::{
 };
 
 use super::text;
-use super::view::{View, kind_of};
-use super::wire::Editor;
+use super::view::{View, classify_tool_call};
+use super::wire::EditorClient;
 use crate::app::App;
 use crate::client;
 use crate::errors::Result;
@@ -27,44 +29,47 @@ const TITLE_CHARS_MAX: usize = 120;
 /// A question that the editor is showing.
 struct ShownQuestion {
     /// The JSON-RPC id of the permission request.
-    request: u64,
+    request_id: u64,
     choices: Vec<String>,
 }
 
-/// The questions that were sent to the editor during one prompt. Dropping this withdraws the requests, but the questions stay open in the
-/// inbox.
+/// The questions that the editor is showing while the coding agent works on one prompt from the user. Dropping this value
+/// withdraws the permission requests, but the questions stay open in the inbox.
 pub(super) struct Questions<'a> {
-    editor: &'a Editor,
+    editor: &'a EditorClient,
     /// Keyed by question id. The editor shows each question as a tool call with the same id.
     shown: BTreeMap<String, ShownQuestion>,
 }
 
 impl Drop for Questions<'_> {
     fn drop(&mut self) {
-        self.shown.values().for_each(|shown| self.editor.withdraw(shown.request));
+        self.shown.values().for_each(|shown| self.editor.withdraw_request(shown.request_id));
     }
 }
 
 impl<'a> Questions<'a> {
-    pub(super) fn new(editor: &'a Editor) -> Self {
+    pub(super) fn new(editor: &'a EditorClient) -> Self {
         Self { editor, shown: BTreeMap::new() }
     }
 
     /// Sends the user's choices to the cluster, withdraws the requests for closed questions, and shows new questions.
+    /// `view` sends notes and updates to the editor's display of `session`.
     pub(super) async fn sync(&mut self, app: &App, session: &Session, view: &View) -> Result<()> {
         for (id, shown) in &self.shown {
-            let Some(response) = self.editor.response(shown.request) else { continue };
-            let Some(choice) = chosen(response, &shown.choices) else {
-                view.note(&format!("the question stays in the inbox: stratavore inbox show {id}"));
+            let Some(response) = self.editor.take_response(shown.request_id) else { continue };
+            let Some(choice) = selected_choice(response, &shown.choices) else {
+                view.show_note(&format!(
+                    "the question stays in the inbox; to see it, run `stratavore inbox show {id}`"
+                ));
                 continue;
             };
-            if let Err(failure) = Box::pin(answer(app, id, choice)).await {
-                view.note(&failure.render());
+            if let Err(failure) = Box::pin(send_answer(app, id, choice)).await {
+                view.show_note(&failure.render());
             }
         }
         let request = ListQuestionsRequest {
             session: session.id.clone(),
-            // Closed questions are needed too, to learn how those that the editor shows have ended.
+            // `all` includes recently closed questions, which tell us the outcome of the questions that the editor shows.
             all: !self.shown.is_empty(),
             ..Default::default()
         };
@@ -77,16 +82,17 @@ impl<'a> Questions<'a> {
             .into_iter()
             .partition(|question| question.state == "open");
         for (id, shown) in self.shown.extract_if(.., |id, _| open.iter().all(|question| question.id != *id)) {
-            self.editor.withdraw(shown.request);
+            self.editor.withdraw_request(shown.request_id);
             let question = closed.iter().find(|question| question.id == id).cloned().unwrap_or_default();
-            // A question that was closed without any answer counts as refused.
+            // A question that was closed without any answer counts as refused. `answered_through` says where the answer was
+            // given, such as "web" or "acp", and is empty if there was none.
             let is_refused = question.choice == "deny"
                 || (question.answered_through.is_empty() && question.choice.is_empty());
             let status = if is_refused { ToolCallStatus::Failed } else { ToolCallStatus::Completed };
-            view.update(id, ToolCallUpdateFields::new().status(status));
+            view.update_tool_call(id, ToolCallUpdateFields::new().status(status));
             if !matches!(question.answered_through.as_str(), "" | "acp") {
                 let Question { answered_by, answered_through, choice, answer_text, .. } = question;
-                view.note(&format!(
+                view.show_note(&format!(
                     "{answered_by} has answered elsewhere ({answered_through}): {choice} {answer_text}"
                 ));
             }
@@ -101,6 +107,7 @@ impl<'a> Questions<'a> {
 
     async fn show_question(&mut self, app: &App, question: Question, view: &View) -> Result<()> {
         let mut full_text = question.text.clone();
+        // The inbox's list holds only the beginning of a long question. The rest must be fetched from the coding agent's host.
         if question.truncated {
             let request = GetQuestionRequest { question: question.id.clone() };
             let call = async |channel| client::inbox(channel).get_question(request.clone()).await;
@@ -118,37 +125,43 @@ impl<'a> Questions<'a> {
             title.push('…');
         }
         let (kind, content) =
-            (kind_of(&question.tool), vec![ToolCallContent::from(text::fenced(&full_text))]);
-        let call = ToolCall::new(question.id.clone(), title.clone()).kind(kind).content(content.clone());
-        view.send(SessionUpdate::ToolCall(call));
+            (classify_tool_call(&question.tool), vec![ToolCallContent::from(text::code_block(&full_text))]);
+        let tool_call = ToolCall::new(question.id.clone(), title.clone()).kind(kind).content(content.clone());
+        view.send(SessionUpdate::ToolCall(tool_call));
         let fields = ToolCallUpdateFields::new().title(title).kind(kind).content(content);
-        let options =
-            question.choices.iter().enumerate().map(|(at, choice)| option(&question, at, choice)).collect();
+        let options = question
+            .choices
+            .iter()
+            .enumerate()
+            .map(|(index, choice)| permission_option(&question, index, choice))
+            .collect();
         let permission_request = RequestPermissionRequest::new(
             view.id.clone(),
             ToolCallUpdate::new(question.id.clone(), fields),
             options,
         );
-        let request = self.editor.send_request("session/request_permission", permission_request);
-        self.shown.insert(question.id, ShownQuestion { request, choices: question.choices });
+        let request_id = self.editor.send_request("session/request_permission", permission_request);
+        self.shown.insert(question.id, ShownQuestion { request_id, choices: question.choices });
         Ok(())
     }
 }
 
 /// The option that the editor offers for one choice. Its id is the index of the choice.
-fn option(question: &Question, at: usize, choice: &str) -> PermissionOption {
+fn permission_option(question: &Question, index: usize, choice: &str) -> PermissionOption {
+    // A question of the kind "options" is a multiple-choice question. The other kinds ask for permission.
     let asks_permission = question.kind != "options";
     let (name, kind) = match (asks_permission, choice) {
         (true, "allow") => ("Allow", PermissionOptionKind::AllowOnce),
         (true, "always") => ("Always allow", PermissionOptionKind::AllowAlways),
         (true, "deny") => ("Deny", PermissionOptionKind::RejectOnce),
+        // ACP requires a kind for every option, and has none for a plain choice.
         (_, label) => (label, PermissionOptionKind::AllowOnce),
     };
-    PermissionOption::new(at.to_string(), one_line(name), kind)
+    PermissionOption::new(index.to_string(), one_line(name), kind)
 }
 
 /// The choice that the user selected. `None` if the request was cancelled, or if the response names no offered option.
-fn chosen(response: serde_json::Value, choices: &[String]) -> Option<&String> {
+fn selected_choice(response: serde_json::Value, choices: &[String]) -> Option<&String> {
     match serde_json::from_value::<RequestPermissionResponse>(response).ok()?.outcome {
         RequestPermissionOutcome::Selected(selected) => {
             choices.get(selected.option_id.to_string().parse::<usize>().ok()?)
@@ -157,11 +170,12 @@ fn chosen(response: serde_json::Value, choices: &[String]) -> Option<&String> {
     }
 }
 
-async fn answer(app: &App, question: &str, choice: &str) -> Result<()> {
+async fn send_answer(app: &App, question_id: &str, choice: &str) -> Result<()> {
     let call = async |channel, request_id| {
-        let (question, choice, through) = (question.into(), choice.into(), "acp".into());
+        // `through` records where the answer was given.
+        let (question, choice, through) = (question_id.into(), choice.into(), "acp".into());
         let request = AnswerQuestionRequest { request_id, question, choice, through, ..Default::default() };
         client::inbox(channel).answer_question(request).await
     };
-    app.client()?.mutate(&format!("answer question {question}"), None, call).await.map(drop)
+    app.client()?.mutate(&format!("answer question {question_id}"), None, call).await.map(drop)
 }

@@ -1,5 +1,5 @@
-//! Converts text between an editor and a session, for `stratavore acp` (the Agent Client Protocol). Editors render Markdown, so all text
-//! except the AI agent's own prose is escaped or put into a code block.
+//! Converts text between an editor and a coding-agent session, for `stratavore acp` (the Agent Client Protocol). Editors render
+//! Markdown, so all text except the coding agent's own prose is escaped or put into a code block.
 
 use std::path::Path;
 
@@ -10,15 +10,16 @@ use crate::filter::one_line;
 
 const PROMPT_BYTES_MAX: usize = 1 << 20;
 
-/// Wraps text in a Markdown code block. The fence is longer than any run of backticks in the text, so the text cannot close the block.
-pub(super) fn fenced(text: &str) -> String {
+/// Wraps text in a Markdown code block. The fence is longer than any run of backticks in the text, so the text cannot close the
+/// block.
+pub(super) fn code_block(text: &str) -> String {
     let longest_run = text.split(|c| c != '`').map(str::len).max().unwrap_or(0);
     let fence = "`".repeat(longest_run.max(2) + 1);
     format!("{fence}\n{text}\n{fence}")
 }
 
 /// Returns the text as one line, with Markdown's special characters escaped.
-pub(super) fn plain(text: &str) -> String {
+pub(super) fn escape_markdown(text: &str) -> String {
     let mut escaped = String::new();
     for c in one_line(text).chars() {
         escaped.extend("\\`*_[]<>&~".contains(c).then_some('\\'));
@@ -27,10 +28,12 @@ pub(super) fn plain(text: &str) -> String {
     escaped
 }
 
-/// Joins the blocks of an editor's prompt into one message. Files below `cwd` get relative paths, because the session works on a copy of
-/// that directory.
-pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
-    let refused = |cause: &str, next: &str| Failure::usage("cannot send this prompt").cause(cause).next(next);
+/// Joins the blocks of an editor's prompt into one message. Files below `cwd` get relative paths, because the session works on a
+/// copy of that directory.
+pub(super) fn prompt_to_message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
+    // `next` tells the user what to do next.
+    let usage_error =
+        |cause: &str, next: &str| Failure::usage("cannot send this prompt").cause(cause).next(next);
     // An embedded file appears as its path in `message`. Its content is collected in `attached`, which goes at the end.
     let (mut message, mut attached) = (String::new(), String::new());
     for block in blocks {
@@ -39,13 +42,20 @@ pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
             ContentBlock::ResourceLink(link) => relative_path(&link.uri, cwd),
             ContentBlock::Resource(embedded) => {
                 let EmbeddedResourceResource::TextResourceContents(file) = &embedded.resource else {
-                    return Err(refused("it holds a file that is not text", "leave that out"));
+                    return Err(usage_error(
+                        "it holds a file that is not text",
+                        "remove that file from the prompt",
+                    ));
                 };
-                attached +=
-                    &format!("\n\n{} in the editor:\n{}", relative_path(&file.uri, cwd), fenced(&file.text));
+                // The heading says "in the editor" because this content may have unsaved changes that the session's copy lacks.
+                attached += &format!(
+                    "\n\n{} in the editor:\n{}",
+                    relative_path(&file.uri, cwd),
+                    code_block(&file.text)
+                );
                 relative_path(&file.uri, cwd)
             }
-            _ => return Err(refused("images and sounds are not passed on", "leave them out")),
+            _ => return Err(usage_error("images and sounds are not passed on", "leave them out")),
         };
         if message.ends_with(|c: char| !c.is_whitespace()) && part.starts_with(|c: char| !c.is_whitespace()) {
             message.push(' ');
@@ -54,7 +64,10 @@ pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
     }
     message += &attached;
     if message.trim().is_empty() || message.len() > PROMPT_BYTES_MAX {
-        return Err(refused("it is blank or exceeds 1 MiB", "name large files instead of attaching them"));
+        return Err(usage_error(
+            "it is blank or exceeds 1 MiB",
+            "refer to large files by path instead of attaching them",
+        ));
     }
     Ok(message)
 }

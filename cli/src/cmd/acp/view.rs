@@ -1,8 +1,10 @@
-//! Shows a session in an editor, for `stratavore acp`, which speaks the Agent Client Protocol (ACP). This file sends new journal records
-//! to the editor, and turns checkpoints into diffs.
+//! Shows a session (one conversation with a coding agent) in an editor. This is part of `stratavore acp`, which talks to the
+//! editor in the Agent Client Protocol (ACP). This file sends new journal records to the editor, and turns checkpoints into
+//! diffs.
 //!
-//! The cluster stores a session as a *journal*, a log of its messages, tool calls and checkpoints. A *checkpoint* is a snapshot of the
-//! session's files. Each start of the session is an *epoch*, and adds one *part* to the journal.
+//! The cluster stores a session as a *journal*, a log of its messages, tool calls and checkpoints. A *checkpoint* is a snapshot
+//! of the session's files. Each start of the session has a number, its *epoch*, and adds one *part* to the journal. A position
+//! in the journal is a [`Point`]: an epoch, and an offset into that epoch's part.
 
 use std::collections::VecDeque;
 use std::path::{Component, Path, PathBuf};
@@ -24,7 +26,7 @@ use crate::filter::one_line;
 use crate::session::store::Store;
 use crate::session::tree::TempVault;
 
-/// At most this many changed files are listed by name because their diff cannot be shown.
+/// A changed file whose diff cannot be shown is listed by name only. This is the maximum length of that list.
 const NAMES_ONLY_MAX: usize = 100;
 
 /// What the editor has been shown of one session.
@@ -36,22 +38,23 @@ pub(super) struct View {
     /// The position in the journal up to which records have been sent to the editor.
     position: Point,
     /// The ids of the tool calls that have no result yet, oldest first.
-    calls: VecDeque<String>,
-    /// The next user message in the journal came from this editor, so it is not sent back.
+    pending_calls: VecDeque<String>,
+    /// Whether the next user message in the journal came from this editor. If so, it is not sent back to the editor.
     pub(super) expects_echo: bool,
     /// The session's first checkpoint.
-    first: Option<Checkpoint>,
+    first_checkpoint: Option<Checkpoint>,
     /// The checkpoint up to which the editor has been sent diffs.
-    shown: Option<Checkpoint>,
+    shown_checkpoint: Option<Checkpoint>,
     /// The newest checkpoint that was read from the journal.
-    newest: Option<Checkpoint>,
-    /// The local copy of the checkpoints. It is kept so that each turn fetches only new data.
-    scratch: Option<TempVault>,
+    newest_checkpoint: Option<Checkpoint>,
+    /// A temporary local repository (a vault) for the data of the checkpoints. It is kept between calls of `show_file_changes`,
+    /// so that each call fetches only new data.
+    temp_vault: Option<TempVault>,
 }
 
-/// The ACP kind of a tool call, derived from the tool name at the start of its title.
-pub(super) fn kind_of(tool: &str) -> ToolKind {
-    match tool.split(':').next().unwrap_or_default() {
+/// Returns the ACP kind of a tool call. `title` starts with the tool's name, which ends at the first colon, if there is one.
+pub(super) fn classify_tool_call(title: &str) -> ToolKind {
+    match title.split(':').next().unwrap_or_default() {
         "Bash" | "Shell" => ToolKind::Execute,
         "Read" => ToolKind::Read,
         "Edit" | "MultiEdit" | "Write" | "NotebookEdit" => ToolKind::Edit,
@@ -67,57 +70,64 @@ fn paragraph(text: &str) -> ContentChunk {
 
 impl View {
     pub(super) fn new(id: String, cwd: PathBuf) -> Self {
-        let (position, calls) = Default::default();
+        let (position, pending_calls) = Default::default();
         Self {
             id,
             cwd,
             position,
-            calls,
+            pending_calls,
             expects_echo: false,
-            first: None,
-            shown: None,
-            newest: None,
-            scratch: None,
+            first_checkpoint: None,
+            shown_checkpoint: None,
+            newest_checkpoint: None,
+            temp_vault: None,
         }
     }
 
     pub(super) fn send(&self, update: SessionUpdate) {
-        wire::notify("session/update", SessionNotification::new(self.id.clone(), update));
+        wire::send_notification("session/update", SessionNotification::new(self.id.clone(), update));
     }
 
-    /// Shows a remark from Stratavore itself, marked so that it is not mistaken for the agent's text.
-    pub(super) fn note(&self, note: &str) {
-        self.send(SessionUpdate::AgentMessageChunk(paragraph(&format!("Stratavore: {}", text::plain(note)))));
+    /// Shows a note from Stratavore itself, marked so that it is not mistaken for the coding agent's text.
+    pub(super) fn show_note(&self, note: &str) {
+        self.send(SessionUpdate::AgentMessageChunk(paragraph(&format!(
+            "Stratavore: {}",
+            text::escape_markdown(note)
+        ))));
     }
 
     /// Sends the new journal records to the editor, and returns whether there were any.
     pub(super) async fn show_new_records(&mut self, app: &App, session: &Session) -> Result<bool> {
-        let (store, before) = (Store::new(app, "read the session"), self.position);
-        // A part is identified by the position at which it ends.
-        let Some(end) = conversation::ends(&store, &session.id).await?.pop() else { return Ok(false) };
-        let mut parts = if end.epoch == before.epoch {
+        let (store, start) = (Store::new(app, "read the session"), self.position);
+        // A part is represented by its end position. `end` is that of the newest part.
+        let Some(end) = conversation::journal_ends(&store, &session.id).await?.pop() else {
+            return Ok(false);
+        };
+        // Each part links to the part that it continues. In a new epoch, follow those links to list the parts, oldest first.
+        let mut parts = if end.epoch == start.epoch {
             vec![end]
         } else {
             conversation::parts(&store, &session.id, Some(end)).await?
         };
-        parts.retain(|part| part.epoch >= before.epoch);
+        parts.retain(|part| part.epoch >= start.epoch);
         let bytes_already_sent =
-            if parts.first().is_some_and(|part| part.epoch == before.epoch) { before.offset } else { 0 };
-        let mut records = Records::of(&session.id, parts).skipping(bytes_already_sent);
+            if parts.first().is_some_and(|part| part.epoch == start.epoch) { start.offset } else { 0 };
+        let mut records = Records::from_parts(&session.id, parts).skipping(bytes_already_sent);
         while let Some(record) = records.next(&store).await? {
-            self.position = records.place();
-            self.show(record);
+            self.position = records.position();
+            self.show_record(record);
         }
-        Ok(self.position != before)
+        Ok(self.position != start)
     }
 
-    fn show(&mut self, record: Record) {
+    fn show_record(&mut self, record: Record) {
         match record {
             Record::Said { role, text } => self.show_message(&role, text),
-            Record::Turn(_) | Record::Begin(_) | Record::End { .. } => self.end_calls(),
-            Record::Checkpoint(mark) => {
-                self.first.get_or_insert_with(|| mark.checkpoint.clone());
-                self.newest = Some(mark.checkpoint);
+            // The coding agent has finished working on a message, or the session has started or ended. No tool call is running.
+            Record::Turn(_) | Record::Begin(_) | Record::End { .. } => self.complete_pending_calls(),
+            Record::Checkpoint(record) => {
+                self.first_checkpoint.get_or_insert_with(|| record.checkpoint.clone());
+                self.newest_checkpoint = Some(record.checkpoint);
             }
             _ => {}
         }
@@ -130,70 +140,84 @@ impl View {
             "agent" => self.send(SessionUpdate::AgentMessageChunk(paragraph(&content))),
             "tool" => {
                 let id = Uuid::new_v4().to_string();
-                let call = ToolCall::new(id.clone(), one_line(&content)).kind(kind_of(&content));
+                let call = ToolCall::new(id.clone(), one_line(&content)).kind(classify_tool_call(&content));
                 self.send(SessionUpdate::ToolCall(call.status(ToolCallStatus::InProgress)));
-                self.calls.push_back(id);
+                self.pending_calls.push_back(id);
             }
-            // The journal does not say which call a result belongs to, and programs return results in order.
-            "result" => match self.calls.pop_front() {
+            // The journal does not say which call a result belongs to. Coding agents return results in order, so take the
+            // oldest pending call.
+            "result" => match self.pending_calls.pop_front() {
                 Some(id) => {
-                    let result = vec![ToolCallContent::from(text::fenced(&content))];
-                    self.update(
+                    let result = vec![ToolCallContent::from(text::code_block(&content))];
+                    self.update_tool_call(
                         id,
                         ToolCallUpdateFields::new().status(ToolCallStatus::Completed).content(result),
                     );
                 }
-                None => self.send(SessionUpdate::AgentMessageChunk(paragraph(&text::fenced(&content)))),
+                None => self.send(SessionUpdate::AgentMessageChunk(paragraph(&text::code_block(&content)))),
             },
-            _ => self.send(SessionUpdate::AgentThoughtChunk(paragraph(&text::plain(&content)))),
+            _ => self.send(SessionUpdate::AgentThoughtChunk(paragraph(&text::escape_markdown(&content)))),
         }
     }
 
-    /// Updates the tool call `id` in the editor.
-    pub(super) fn update(&self, id: String, fields: ToolCallUpdateFields) {
+    pub(super) fn update_tool_call(&self, id: String, fields: ToolCallUpdateFields) {
         self.send(SessionUpdate::ToolCallUpdate(ToolCallUpdate::new(id, fields)));
     }
 
-    /// Marks all pending tool calls as completed. The journal has no record for a result without text.
-    fn end_calls(&mut self) {
-        while let Some(id) = self.calls.pop_front() {
-            self.update(id, ToolCallUpdateFields::new().status(ToolCallStatus::Completed));
+    /// Marks all pending tool calls as completed. This is needed because a result without text gets no record in the journal,
+    /// which would leave its call pending forever.
+    fn complete_pending_calls(&mut self) {
+        while let Some(id) = self.pending_calls.pop_front() {
+            self.update_tool_call(id, ToolCallUpdateFields::new().status(ToolCallStatus::Completed));
         }
     }
 
-    /// Shows the file changes since the last call, or with `all` since the session began. Returns whether there were any.
-    pub(super) async fn show_changes(&mut self, app: &App, session: &Session, all: bool) -> Result<bool> {
-        let from = self.shown.clone().filter(|_| !all).or_else(|| self.first.clone());
-        let Some((from, to)) = from.zip(self.newest.clone()).filter(|(from, to)| from.tree != to.tree) else {
+    /// Shows the file changes that the editor has not been sent yet. With `from_start`, shows all changes since the session
+    /// began. Returns whether there were any.
+    pub(super) async fn show_file_changes(
+        &mut self,
+        app: &App,
+        session: &Session,
+        from_start: bool,
+    ) -> Result<bool> {
+        let from =
+            self.shown_checkpoint.clone().filter(|_| !from_start).or_else(|| self.first_checkpoint.clone());
+        // A checkpoint's `tree` is the hash of its files.
+        let Some((from, to)) =
+            from.zip(self.newest_checkpoint.clone()).filter(|(from, to)| from.tree != to.tree)
+        else {
             return Ok(false);
         };
-        let scratch = match self.scratch.take() {
-            Some(scratch) => scratch,
-            // If the editor's directory is a clone of the same repository, reuse its git objects instead of fetching them.
-            None => TempVault::new().inspect(|new| drop(new.vault.borrow_from(&self.cwd)))?,
+        let temp_vault = match self.temp_vault.take() {
+            Some(temp_vault) => temp_vault,
+            // If the editor's directory is a clone of the session's git repository, reuse its git objects instead of fetching
+            // them. This is only an optimization, so an error is ignored.
+            None => TempVault::new().inspect(|temp| drop(temp.vault.borrow_from(&self.cwd)))?,
         };
-        scratch.fetch(app, session, &from).await?;
-        scratch.fetch(app, session, &to).await?;
+        temp_vault.fetch(app, session, &from).await?;
+        temp_vault.fetch(app, session, &to).await?;
         let newest = to.clone();
-        let files =
-            scratch.run_blocking("compare the checkpoints", move |vault, _| vault.texts(&from, &to)).await?;
-        (self.shown, self.scratch) = (Some(newest), Some(scratch));
-        self.send(SessionUpdate::ToolCall(diffs(&self.cwd, files)));
+        let files = temp_vault
+            .run_blocking("compare the checkpoints", move |vault, _| vault.changed_texts(&from, &to))
+            .await?;
+        (self.shown_checkpoint, self.temp_vault) = (Some(newest), Some(temp_vault));
+        self.send(SessionUpdate::ToolCall(diffs_as_tool_call(&self.cwd, files)));
         Ok(true)
     }
 }
 
 /// Presents changed files as one completed tool call, which is how ACP carries diffs.
-fn diffs(cwd: &Path, files: Vec<ChangedText>) -> ToolCall {
+fn diffs_as_tool_call(cwd: &Path, files: Vec<ChangedText>) -> ToolCall {
+    // "The farm" means the cluster.
     let title =
         format!("{} changed file{} on the farm", files.len(), if files.len() == 1 { "" } else { "s" });
     let (mut content, mut locations, mut names_only) = (Vec::new(), Vec::new(), Vec::new());
     for ChangedText { change, old, new } in files {
-        // The path comes from another machine, so it must not point outside the editor's directory.
+        // The path comes from another machine and cannot be trusted, so check that it stays inside the editor's directory.
         let is_inside = Path::new(&change.path).components().all(|part| matches!(part, Component::Normal(_)));
-        let has_both_texts =
+        let has_texts_for_diff =
             (old.is_some() || change.kind == "added") && (new.is_some() || change.kind == "deleted");
-        if is_inside && has_both_texts {
+        if is_inside && has_texts_for_diff {
             let path = cwd.join(&change.path);
             content
                 .push(ToolCallContent::Diff(Diff::new(path.clone(), new.unwrap_or_default()).old_text(old)));
@@ -204,7 +228,7 @@ fn diffs(cwd: &Path, files: Vec<ChangedText>) -> ToolCall {
     }
     if !names_only.is_empty() {
         content.push(
-            format!("Not text, or too large to show:\n\n{}", text::fenced(&names_only.join("\n"))).into(),
+            format!("Not text, or too large to show:\n\n{}", text::code_block(&names_only.join("\n"))).into(),
         );
     }
     content.push("Your own files are unchanged. `/pull` brings this work here as a branch.".into());

@@ -36,7 +36,7 @@ pub(super) enum Message {
 }
 
 impl Message {
-    fn read(line: &[u8]) -> Self {
+    fn parse(line: &[u8]) -> Self {
         let Ok(value) = serde_json::from_slice::<Value>(line) else {
             return Self::Invalid(Error::parse_error());
         };
@@ -54,17 +54,17 @@ impl Message {
 }
 
 /// Reads the editor's messages from stdin.
-pub(super) struct Input {
+pub(super) struct MessageReader {
     stdin: BufReader<Stdin>,
     /// The part of the current line that has been read so far.
     line: Vec<u8>,
-    /// The current line is too long, so input is discarded up to the next newline.
-    skipping: bool,
+    /// Whether the current line is too long, in which case input is discarded up to the next newline.
+    is_discarding_line: bool,
 }
 
-impl Input {
+impl MessageReader {
     pub(super) fn new() -> Self {
-        Self { stdin: BufReader::new(tokio::io::stdin()), line: Vec::new(), skipping: false }
+        Self { stdin: BufReader::new(tokio::io::stdin()), line: Vec::new(), is_discarding_line: false }
     }
 
     /// Returns the next message, or `None` at the end of stdin. Cancel-safe.
@@ -73,13 +73,13 @@ impl Input {
             let available = self.stdin.fill_buf().await.ok()?;
             let piece = available.split_inclusive(|byte| *byte == b'\n').next()?;
             let (length, ends_line) = (piece.len(), piece.ends_with(b"\n"));
-            if !self.skipping {
+            if !self.is_discarding_line {
                 self.line.extend_from_slice(piece);
             }
             self.stdin.consume(length);
-            self.skipping &= !ends_line;
+            self.is_discarding_line &= !ends_line;
             if self.line.len() > LINE_BYTES_MAX {
-                (self.line, self.skipping) = (Vec::new(), !ends_line);
+                (self.line, self.is_discarding_line) = (Vec::new(), !ends_line);
                 return Some(Message::Invalid(
                     Error::invalid_request().data(json!("a line must not exceed 4 MiB")),
                 ));
@@ -87,7 +87,7 @@ impl Input {
             if ends_line {
                 let line = std::mem::take(&mut self.line);
                 if !line.trim_ascii().is_empty() {
-                    return Some(Message::read(&line));
+                    return Some(Message::parse(&line));
                 }
             }
         }
@@ -96,50 +96,50 @@ impl Input {
 
 /// Sends requests to the editor and collects its responses.
 #[derive(Default)]
-pub(super) struct Editor {
+pub(super) struct EditorClient {
     next_request_id: Cell<u64>,
     /// Our pending requests by id, each with its response once that has arrived.
     responses: RefCell<BTreeMap<u64, Option<Value>>>,
-    /// Notified when the editor sends a response or cancels a prompt.
+    /// Wakes the waiting tasks when the editor sends a response, or cancels a prompt that it has sent to the coding agent.
     pub(super) wakeup: Notify,
 }
 
-/// Writes one message to stdout. Errors are ignored: if the editor has exited, stdin ends too, and that stops the server.
-fn write(mut message: Value) {
+/// Writes one message to stdout. Errors are ignored: if the editor has exited, stdin ends too, and `stratavore acp` then exits.
+fn write_message(mut message: Value) {
     message["jsonrpc"] = "2.0".into();
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(format!("{message}\n").as_bytes()).and_then(|()| stdout.flush()).ok();
 }
 
-pub(super) fn notify(method: &str, params: impl Serialize) {
-    write(json!({"method": method, "params": params}));
+pub(super) fn send_notification(method: &str, params: impl Serialize) {
+    write_message(json!({"method": method, "params": params}));
 }
 
-pub(super) fn reply(id: &Value, outcome: Result<Value, Error>) {
-    write(match outcome {
+pub(super) fn send_response(id: &Value, outcome: Result<Value, Error>) {
+    write_message(match outcome {
         Ok(result) => json!({"id": id, "result": result}),
         Err(error) => json!({"id": id, "error": error}),
     });
 }
 
-/// Converts a failure to a JSON-RPC error: invalid parameters, resource not found, or internal error. The code is never `auth_required`,
-/// because the editor would then offer a login that this program does not have.
-pub(super) fn error(failure: &Failure) -> Error {
-    let code = match failure.exit() {
-        Exit::Usage => -32602,
-        Exit::NotFound => -32002,
-        _ => -32603,
+/// Converts a failure to a JSON-RPC error. ACP's code `auth_required` is never used, because the editor would then ask the user
+/// to log in through ACP, which `stratavore acp` does not support.
+pub(super) fn to_rpc_error(failure: &Failure) -> Error {
+    let code = match failure.exit_status() {
+        Exit::Usage => -32602,    // invalid parameters
+        Exit::NotFound => -32002, // resource not found
+        _ => -32603,              // internal error
     };
-    let data = json!({"reason": failure.reason(), "exit_code": failure.exit().code()});
+    let data = json!({"reason": failure.reason(), "exit_code": failure.exit_status().code()});
     Error::new(code, failure.render().trim_start_matches("error: ").trim_end()).data(data)
 }
 
-impl Editor {
+impl EditorClient {
     /// Sends a request to the editor, and returns its id.
     pub(super) fn send_request(&self, method: &str, params: impl Serialize) -> u64 {
         let id = self.next_request_id.replace(self.next_request_id.get() + 1);
         self.responses.borrow_mut().insert(id, None);
-        write(json!({"id": id, "method": method, "params": params}));
+        write_message(json!({"id": id, "method": method, "params": params}));
         id
     }
 
@@ -155,16 +155,16 @@ impl Editor {
     }
 
     /// If the response has arrived, returns it and forgets the request.
-    pub(super) fn response(&self, id: u64) -> Option<Value> {
+    pub(super) fn take_response(&self, id: u64) -> Option<Value> {
         let mut responses = self.responses.borrow_mut();
         responses.get(&id)?.as_ref()?;
         responses.remove(&id).flatten()
     }
 
     /// Forgets a request, and tells the editor to cancel it unless the editor has already responded.
-    pub(super) fn withdraw(&self, id: u64) {
+    pub(super) fn withdraw_request(&self, id: u64) {
         if self.responses.borrow_mut().remove(&id) == Some(None) {
-            notify("$/cancel_request", json!({"requestId": id}));
+            send_notification("$/cancel_request", json!({"requestId": id}));
         }
     }
 }

@@ -1,24 +1,25 @@
-//! The state of the short notices that `stratavore attach` draws over the last line of the terminal.
+//! The state of the short notices that `stratavore attach` draws over the last line of the terminal. `attach` connects the user's
+//! terminal to a runner, a command that runs in the cluster.
 
 use tokio::time::Instant;
 
 /// The kind of notice that is shown, which determines when it disappears.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Notice {
-    /// Says how to detach. It also disappears when the user types or the runner writes much output.
+    /// Says how to detach. It disappears at `until`, or earlier if the user types or the runner writes a lot of output.
     Greeting { until: Instant },
     /// Any other notice that disappears after a time.
     Timed { until: Instant },
     /// Says that the connection is lost. It stays until the connection is back.
-    Lost,
+    ConnectionLost,
 }
 
 impl Notice {
     /// When the notice disappears by itself, if it does.
-    pub(super) fn until(self) -> Option<Instant> {
+    pub(super) fn expires_at(self) -> Option<Instant> {
         match self {
             Self::Greeting { until } | Self::Timed { until } => Some(until),
-            Self::Lost => None,
+            Self::ConnectionLost => None,
         }
     }
 }
@@ -26,7 +27,7 @@ impl Notice {
 /// Tracks typed input that has not reached the runner, so that the user is warned if it stays undelivered.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StalledInput {
+    /// When the input began to wait.
     pub(super) since: Instant,
-    /// The warning has been shown.
-    pub(super) is_reported: bool,
+    pub(super) is_warning_shown: bool,
 }

@@ -1,9 +1,10 @@
-//! Tracks how much output `stratavore attach` has shown and how much input the runner has received, so that a broken stream can be
-//! reopened without losing or repeating a byte. This file does no I/O: it turns the stream's messages into actions, and builds the
-//! request that opens the stream.
+//! `stratavore attach` connects the user's terminal to a *runner*, a command that the cluster runs on a host. This file tracks
+//! how much output has been shown and how much input the runner has received, so that a broken stream can be reopened without
+//! losing or repeating a byte. It does no I/O: it turns the stream's messages into actions, and builds the request that opens the
+//! stream.
 //!
-//! An epoch identifies one start of the runner. A snapshot is a full picture of its screen. The driver is the one attached user who can
-//! type.
+//! A runner can be restarted, and each start is called an *epoch*. A *snapshot* is a full picture of the runner's screen. The
+//! *driver* is the one attached user who can type; the others are *observers*.
 
 use bytes::Bytes;
 use stratavore_proto::typed::Typing;
@@ -24,14 +25,17 @@ pub(crate) struct AttachOptions {
     pub(crate) steal: bool,
     /// Copy the raw output bytes, and never request a snapshot.
     pub(crate) raw: bool,
-    /// With `raw`, begin at the first byte of this start instead of at the current position.
+    /// With `raw`, begin at the first output byte of the current epoch instead of at the current position.
     pub(crate) from_start: bool,
-    /// Stdin and stdout are a terminal, so queries from the runner's program, such as for the cursor position, can be passed to it.
-    pub(crate) answers: bool,
-    /// The runner has a session, so `stratavore fork` can be suggested while it is unreachable.
-    pub(crate) may_fork: bool,
-    /// The runner whose coding agent's questions to the user are shown, by id or name. `None` if the runner has no session.
-    pub(crate) questions_of: Option<String>,
+    /// Whether stdin and stdout are a terminal. If so, that terminal can answer the queries that the runner's program sends as
+    /// escape sequences, such as a request for the cursor position.
+    pub(crate) can_answer_queries: bool,
+    /// Whether to suggest `stratavore fork` while the runner is unreachable. That command continues a copy of a session (a
+    /// conversation of a coding agent, such as Claude Code), so this is set only if the runner has a session.
+    pub(crate) suggests_fork: bool,
+    /// The id or name of the runner, used to fetch the questions that its coding agent asks the user. `None` if the runner has no
+    /// session.
+    pub(crate) runner_for_questions: Option<String>,
 }
 
 /// The state of one attachment, over all its connections.
@@ -41,24 +45,26 @@ pub(crate) struct Progress {
     epoch: Option<Epoch>,
     /// Offset of the first byte that has not been shown.
     next_offset: Option<u64>,
-    /// The last message was a snapshot at this offset; the next may be its continuation.
+    /// If the last message was a snapshot, its output offset. A large snapshot arrives as several consecutive messages with the
+    /// same offset.
     snapshot_offset: Option<u64>,
     /// The user's screen is out of date, so the next open request asks for a snapshot.
     needs_snapshot: bool,
     /// Whether this user is the driver.
-    driver: bool,
+    is_driver: bool,
     /// The input that the runner has not acknowledged yet.
     pub(crate) typing: Typing,
     lost_input: Option<LostInput>,
 }
 
-/// Why typed input has not reached the runner.
+/// Why typed input did not reach the runner, or might not have.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LostInput {
-    /// Input may be lost: it was sent to a host or node of an older release, which does not acknowledge input.
-    Unknown,
-    /// The user `by` has become the driver before the last `bytes` bytes had arrived.
-    Replaced { by: String, bytes: usize },
+    /// It is unknown whether some input arrived. This happens if the input passed through a host or cluster server of an older
+    /// release, which does not acknowledge input.
+    Unconfirmed,
+    /// Another user, named in `by`, became the driver while `bytes` bytes of this user's input were still unacknowledged.
+    DriverReplaced { by: String, bytes: usize },
 }
 
 /// What the caller must do for a message.
@@ -66,14 +72,16 @@ pub(crate) enum LostInput {
 pub(crate) enum AttachAction {
     /// The stream is established.
     Ready(AttachReady),
-    /// Draw a whole screen, in place of `skipped` bytes of output. Further pieces of a large one are shown like output.
+    /// Draw a whole screen. It replaces `skipped` bytes of output that the user has not seen. If the snapshot arrives in several
+    /// pieces, this is the first, and each further piece becomes a [`Self::Show`].
     Draw {
         snapshot: AttachSnapshot,
         skipped: u64,
     },
     /// Pass a query to the user's terminal.
-    Ask(AttachQuery),
-    /// Show output. The `lost` bytes before it are no longer in the runner's log.
+    QueryTerminal(AttachQuery),
+    /// Show output. `lost` is the number of bytes before `data` that cannot be shown, because the runner's output log no longer
+    /// has them.
     Show {
         data: Bytes,
         stderr: bool,
@@ -93,7 +101,7 @@ impl Progress {
             next_offset: None,
             snapshot_offset: None,
             needs_snapshot: false,
-            driver: false,
+            is_driver: false,
             typing,
             lost_input: None,
         }
@@ -101,50 +109,52 @@ impl Progress {
 
     /// Whether this user is the driver.
     pub(crate) fn is_driver(&self) -> bool {
-        self.driver
+        self.is_driver
     }
 
-    /// The epoch of the start that is shown.
+    /// The epoch whose output is shown.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.epoch
     }
 
     /// The next input to send over the current connection.
     pub(crate) fn next_input(&mut self) -> Option<attach_request::Message> {
-        if self.driver { self.typing.next_message() } else { None }
+        if self.is_driver { self.typing.next_message() } else { None }
     }
 
-    /// Whether [`Self::next_input`] has something.
+    /// Whether [`Self::next_input`] would return a message.
     pub(crate) fn has_input(&self) -> bool {
-        self.driver && self.typing.has_message()
+        self.is_driver && self.typing.has_message()
     }
 
-    /// The typed input that was lost since the last call.
+    /// Returns why typed input was lost, if any was lost since the last call.
     pub(crate) fn take_lost_input(&mut self) -> Option<LostInput> {
         self.lost_input.take()
     }
 
-    /// The request that opens the stream, the first time or again. A user who was the driver takes that role back from the lost
-    /// connection. A driver that was replaced continues as an observer.
+    /// Builds the request that opens or reopens the stream. When reopening, a user who was the driver sets `steal`, because the
+    /// host might still count the broken connection as the driver. A user who was replaced as the driver continues as an
+    /// observer.
     pub(crate) fn open_request(&self, size: Option<WindowSize>) -> AttachOpen {
         let from_start = (self.options.raw && self.options.from_start).then_some(0);
         let is_reopening = self.epoch.is_some();
         AttachOpen {
             runner: self.options.runner.clone(),
             epoch: self.epoch,
-            observe: self.options.observe || (is_reopening && !self.driver),
-            steal: if is_reopening { self.driver } else { self.options.steal },
+            observe: self.options.observe || (is_reopening && !self.is_driver),
+            steal: if is_reopening { self.is_driver } else { self.options.steal },
             size: if self.options.raw { None } else { size },
             from_offset: self.next_offset.or(from_start).filter(|_| !self.needs_snapshot),
             raw: self.options.raw,
             input_id: self.typing.id().to_owned(),
+            // Ask for the lines that have scrolled off the screen only if nothing has been shown yet.
             scrollback: self.next_offset.is_none(),
-            answers: self.options.answers,
+            answers: self.options.can_answer_queries,
         }
     }
 
-    /// Makes the next open request ask for a snapshot. Returns false if that was already requested, or if the output is raw and has no
-    /// snapshots.
+    /// Makes the next open request ask for a snapshot. Returns false if that was already requested, or if the output is raw and
+    /// has no snapshots.
     pub(crate) fn request_snapshot(&mut self) -> bool {
         !self.options.raw && !std::mem::replace(&mut self.needs_snapshot, true)
     }
@@ -152,13 +162,14 @@ impl Progress {
     /// Updates the progress with a message, and returns the action that it requires.
     pub(crate) fn on_message(&mut self, response: AttachResponse) -> AttachAction {
         use attach_response::Message;
-        let previous_snapshot = self.snapshot_offset.take();
+        let previous_snapshot_offset = self.snapshot_offset.take();
         match response.message {
             Some(Message::Ready(ready)) => {
                 self.epoch = ready.epoch.or(self.epoch);
-                // `ready.taken` is how much input the host has received. `opened` returns the number of bytes whose arrival is unknown.
-                if ready.driver && self.typing.opened(ready.taken) > 0 {
-                    self.lost_input = Some(LostInput::Unknown);
+                // `ready.taken` is the number of input bytes that the host has received. `on_connected` returns how many of the
+                // bytes sent earlier might have been lost.
+                if ready.driver && self.typing.on_connected(ready.taken) > 0 {
+                    self.lost_input = Some(LostInput::Unconfirmed);
                 }
                 self.set_driver(ready.driver, &ready.driver_name);
                 AttachAction::Ready(ready)
@@ -166,20 +177,20 @@ impl Progress {
             Some(Message::Snapshot(snapshot)) => {
                 let shown_up_to = self.next_offset.replace(snapshot.offset).unwrap_or(snapshot.offset);
                 (self.snapshot_offset, self.needs_snapshot) = (Some(snapshot.offset), false);
-                if previous_snapshot == self.snapshot_offset {
+                if previous_snapshot_offset == self.snapshot_offset {
                     return AttachAction::Show { data: snapshot.data, stderr: false, lost: 0 };
                 }
                 AttachAction::Draw { skipped: snapshot.offset.saturating_sub(shown_up_to), snapshot }
             }
-            Some(Message::Query(query)) => AttachAction::Ask(query),
-            Some(Message::Output(output)) => self.output(output),
-            Some(Message::Driver(driver)) => {
-                self.set_driver(driver.driver, &driver.driver_name);
+            Some(Message::Query(query)) => AttachAction::QueryTerminal(query),
+            Some(Message::Output(output)) => self.on_output(output),
+            Some(Message::Driver(change)) => {
+                self.set_driver(change.driver, &change.driver_name);
                 AttachAction::Nothing
             }
             Some(Message::Taken(taken)) => {
                 // The host acknowledges all input before this offset.
-                self.typing.taken(taken.offset);
+                self.typing.acknowledge_upto(taken.offset);
                 AttachAction::Nothing
             }
             Some(Message::Exit(exit)) => AttachAction::Ended(exit.exit.unwrap_or_default()),
@@ -187,21 +198,26 @@ impl Progress {
         }
     }
 
-    /// Records whether this user is the driver. If the role is lost and `name` is empty, nobody has taken over: the runner has ended, and
-    /// the exit message follows.
-    fn set_driver(&mut self, is_driver: bool, name: &str) {
-        let replaced = std::mem::replace(&mut self.driver, is_driver) && !is_driver && !name.is_empty();
+    /// Records whether this user is the driver. `driver_name` names the current driver. If this user loses the role and
+    /// `driver_name` is empty, nobody has taken over: the runner has ended, and the exit message follows.
+    fn set_driver(&mut self, is_driver: bool, driver_name: &str) {
+        let replaced =
+            std::mem::replace(&mut self.is_driver, is_driver) && !is_driver && !driver_name.is_empty();
         if replaced {
-            self.lost_input = Some(LostInput::Replaced { by: name.to_owned(), bytes: self.typing.give_up() });
+            self.lost_input = Some(LostInput::DriverReplaced {
+                by: driver_name.to_owned(),
+                bytes: self.typing.discard_unconfirmed(),
+            });
         }
     }
 
-    fn output(&mut self, output: AttachOutput) -> AttachAction {
+    /// Drops the part of `output` that has already been shown, and returns the action for the rest.
+    fn on_output(&mut self, output: AttachOutput) -> AttachAction {
         let AttachOutput { mut data, offset, stderr } = output;
         let end = offset.saturating_add(data.len() as u64);
         let next = self.next_offset.unwrap_or(offset);
         let already_shown = next.saturating_sub(offset).min(data.len() as u64);
-        // Bounded by the data's length, so it fits.
+        // `already_shown` is at most `data.len()`, so the conversion to `usize` cannot fail.
         drop(data.split_to(usize::try_from(already_shown).unwrap_or(0)));
         self.next_offset = Some(next.max(end));
         if data.is_empty() {
@@ -239,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_begins_with_a_snapshot_and_resumes_from_its_offset() {
+    fn a_terminal_attachment_begins_with_a_snapshot_and_resumes_after_the_shown_output() {
         let mut progress = progress(false, false);
         let size = Some(WindowSize { rows: 24, cols: 80 });
         let open = progress.open_request(size);
@@ -247,26 +263,26 @@ mod tests {
         progress.on_message(ready(true));
         progress.on_message(message(Message::Snapshot(AttachSnapshot { offset: 100, ..Default::default() })));
         assert_eq!(progress.on_message(output(100, "abc")), show("abc", 0));
-        let again = progress.open_request(size);
-        assert_eq!((again.from_offset, again.epoch.unwrap().index, again.steal), (Some(103), 7, true));
+        let reopen = progress.open_request(size);
+        assert_eq!((reopen.from_offset, reopen.epoch.unwrap().index, reopen.steal), (Some(103), 7, true));
         progress.request_snapshot();
         assert_eq!(progress.open_request(size).from_offset, None);
     }
 
     #[test]
-    fn a_large_snapshot_comes_in_pieces_and_a_later_one_says_what_it_skips() {
-        let at = |offset| AttachSnapshot { data: "a".into(), offset, ..Default::default() };
+    fn a_large_snapshot_comes_in_pieces_and_a_later_snapshot_reports_the_skipped_bytes() {
+        let snapshot_at = |offset| AttachSnapshot { data: "a".into(), offset, ..Default::default() };
         let mut progress = progress(false, false);
         assert!(progress.open_request(None).scrollback);
-        let mut piece = |offset| progress.on_message(message(Message::Snapshot(at(offset))));
-        assert_eq!(piece(5), AttachAction::Draw { snapshot: at(5), skipped: 0 });
-        assert_eq!(piece(5), show("a", 0));
-        assert_eq!(piece(9), AttachAction::Draw { snapshot: at(9), skipped: 4 });
+        let mut receive_piece = |offset| progress.on_message(message(Message::Snapshot(snapshot_at(offset))));
+        assert_eq!(receive_piece(5), AttachAction::Draw { snapshot: snapshot_at(5), skipped: 0 });
+        assert_eq!(receive_piece(5), show("a", 0));
+        assert_eq!(receive_piece(9), AttachAction::Draw { snapshot: snapshot_at(9), skipped: 4 });
         assert!(!progress.open_request(None).scrollback);
     }
 
     #[test]
-    fn raw_bytes_begin_now_or_at_the_start_and_never_redraw() {
+    fn raw_output_begins_at_the_current_or_first_byte_and_never_requests_a_snapshot() {
         assert_eq!(progress(true, false).open_request(None).from_offset, None);
         let mut progress = progress(true, true);
         assert_eq!(progress.open_request(None).from_offset, Some(0));
@@ -302,23 +318,31 @@ mod tests {
             driver: false,
             driver_name: "bob".to_owned(),
         })));
-        let lost_input = LostInput::Replaced { by: "bob".to_owned(), bytes: 3 };
+        let lost_input = LostInput::DriverReplaced { by: "bob".to_owned(), bytes: 3 };
         assert_eq!((progress.take_lost_input(), progress.take_lost_input()), (Some(lost_input), None));
-        let again = progress.open_request(None);
-        assert!(!progress.is_driver() && !again.steal && again.observe, "bob is not replaced in turn");
+        let reopen = progress.open_request(None);
+        assert!(
+            !progress.is_driver() && !reopen.steal && reopen.observe,
+            "reopening must not take the driver role back from bob"
+        );
     }
 
     #[test]
     fn unacknowledged_input_is_reported_as_possibly_lost() {
         let mut progress = progress(false, false);
-        let counting = AttachReady { driver: true, taken: Some(0), ..Default::default() };
-        progress.on_message(message(Message::Ready(counting)));
+        let acknowledging_host = AttachReady { driver: true, taken: Some(0), ..Default::default() };
+        progress.on_message(message(Message::Ready(acknowledging_host)));
         progress.typing.push(b"abc");
         progress.next_input();
         progress.on_message(message(Message::Taken(AttachTaken { offset: 1 })));
+        // `abc` was sent and one byte is acknowledged, so two bytes are unacknowledged.
         assert_eq!((progress.typing.waiting(), progress.take_lost_input()), (2, None));
+        // This `Ready` message has no `taken` count, as from an older release.
         progress.on_message(ready(true));
-        assert_eq!((progress.typing.waiting(), progress.take_lost_input()), (0, Some(LostInput::Unknown)));
+        assert_eq!(
+            (progress.typing.waiting(), progress.take_lost_input()),
+            (0, Some(LostInput::Unconfirmed))
+        );
     }
 
     #[test]

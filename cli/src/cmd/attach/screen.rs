@@ -1,5 +1,7 @@
-//! The output side of `stratavore attach`. If both the user and the runner have a terminal, the user's terminal is "lent" to the runner:
-//! it is in raw mode and shows the runner's screen. Otherwise the output is copied to stdout and stderr unchanged.
+//! The output side of `stratavore attach`, which connects the user to a runner (a command that the cluster runs).
+//!
+//! If both the user and the runner have a terminal, the user's terminal is "lent" to the runner: it is in raw mode and shows the
+//! runner's screen. Otherwise the output is copied to stdout and stderr unchanged.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::errors::Result;
 use crate::term::display::Display;
-use crate::term::raw::{LentTerminal, Sink};
+use crate::term::raw::{RawModeGuard, UnbufferedOutput};
 
 /// The interval between repaints. It is short enough to look smooth, and long enough to keep heavy output cheap.
 const FRAME_INTERVAL: Duration = Duration::from_millis(33);
@@ -17,11 +19,12 @@ const FRAME_INTERVAL: Duration = Duration::from_millis(33);
 /// The destination of the runner's output.
 #[derive(Debug)]
 pub(super) struct Screen {
-    out: Sink,
-    err: Sink,
+    out: UnbufferedOutput,
+    err: UnbufferedOutput,
     /// Set while the terminal is lent to the runner.
-    lent: Option<LentTerminal>,
-    /// Computes the bytes for a lent terminal, which [`Self::flush`] writes.
+    lent_terminal: Option<RawModeGuard>,
+    /// Computes the bytes that [`Self::flush`] writes to a lent terminal. It can draw a notice from Stratavore, or a coding
+    /// agent's question to the user, over the runner's screen.
     pub(super) display: Display,
     /// When the next repaint is due, if one is pending.
     paint_at: Option<Instant>,
@@ -39,9 +42,9 @@ impl Screen {
     /// When stdout or stderr is closed.
     pub(super) fn open() -> Result<Self> {
         Ok(Self {
-            out: Sink::stdout()?,
-            err: Sink::stderr()?,
-            lent: None,
+            out: UnbufferedOutput::stdout()?,
+            err: UnbufferedOutput::stderr()?,
+            lent_terminal: None,
             display: Display::new(),
             paint_at: None,
         })
@@ -52,42 +55,42 @@ impl Screen {
     /// # Errors
     /// When the terminal's mode cannot be set.
     pub(super) fn lend(&mut self) -> Result<()> {
-        self.lent = Some(LentTerminal::lend()?);
+        self.lent_terminal = Some(RawModeGuard::new()?);
         Ok(())
     }
 
     /// Whether the terminal is lent to the runner.
     pub(super) fn is_lent(&self) -> bool {
-        self.lent.is_some()
+        self.lent_terminal.is_some()
     }
 
-    /// Sets raw mode again, because another program may have used the terminal while this one was suspended.
+    /// Sets raw mode again, because another program may have used the terminal while this process was suspended.
     ///
     /// # Errors
     /// When the terminal's mode cannot be set.
     pub(super) fn restore_raw_mode(&self) -> Result<()> {
-        if let Some(lent) = &self.lent {
-            lent.raw()?;
+        if let Some(terminal) = &self.lent_terminal {
+            terminal.enter_raw_mode()?;
         }
         Ok(())
     }
 
-    /// Shows output of the runner; `stderr` says which of its streams the data is from. For a lent terminal the data is buffered
-    /// until [`Self::flush`].
+    /// Shows output of the runner. `is_stderr` is true if the runner wrote it to stderr. For a lent terminal, the data is
+    /// buffered until [`Self::flush`].
     ///
     /// # Errors
-    /// When it cannot be written.
-    pub(super) fn show(&mut self, data: &[u8], stderr: bool) -> Result<()> {
-        match (self.is_lent(), stderr) {
-            (true, _) => self.display.output(data),
+    /// When the data cannot be written.
+    pub(super) fn show(&mut self, data: &[u8], is_stderr: bool) -> Result<()> {
+        match (self.is_lent(), is_stderr) {
+            (true, _) => self.display.feed_output(data),
             (false, false) => self.out.write(data)?,
             (false, true) => self.err.write(data)?,
         }
         Ok(())
     }
 
-    /// When [`Self::flush`] has to be called at the latest.
-    pub(super) fn next_due(&self) -> Option<Instant> {
+    /// The time of the pending repaint, if any. The caller must call [`Self::flush`] at that time.
+    pub(super) fn next_repaint_at(&self) -> Option<Instant> {
         self.paint_at
     }
 
@@ -96,12 +99,12 @@ impl Screen {
     /// # Errors
     /// When stdout is closed.
     pub(super) fn flush(&mut self) -> Result<()> {
-        // An agent's question is drawn over the screen for a long time. Repaint it with every write, or it would flicker over a program
-        // that animates.
+        // A coding agent's question can stay on the screen for a long time. Repaint it with every write, or it would flicker when
+        // the runner shows an animation.
         if self.paint_at.take_if(|at| *at <= Instant::now()).is_some() || self.display.has_question() {
             self.display.paint();
         }
-        if self.display.is_stale() {
+        if self.display.needs_paint() {
             self.paint_at.get_or_insert_with(|| Instant::now() + FRAME_INTERVAL);
         }
         Ok(self.out.write(&self.display.take_output())?)
@@ -109,14 +112,15 @@ impl Screen {
 }
 
 impl Drop for Screen {
-    /// Removes any question or notice and restores the terminal. Write errors are ignored, because a closed output needs no cleanup.
+    /// Removes any question or notice and restores the terminal. Write errors are ignored, because a closed output needs no
+    /// cleanup.
     fn drop(&mut self) {
-        if let Some(lent) = &mut self.lent {
+        if let Some(terminal) = &mut self.lent_terminal {
             self.display.set_question("");
             self.display.set_notice("");
             self.display.paint();
             self.out.write(&self.display.take_output()).ok();
-            lent.give_back(&self.display.terminal_state());
+            terminal.restore(&self.display.terminal_state());
         } else {
             self.out.end_line().and_then(|()| self.err.end_line()).ok();
         }

@@ -13,7 +13,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::progress::{AttachAction, AttachOptions, Progress};
-use super::wire::{Event, Wire};
+use super::wire::{Event, ReconnectingStream};
 use crate::client::Client;
 use crate::client::testing::{CuttableProxy, Pki, node};
 use crate::errors::Exit;
@@ -135,9 +135,10 @@ async fn set_up(has_other_driver: bool) -> Fixture {
 
 /// Reads the stream to its end, cutting the connection at intervals. Returns the bytes that were shown, and the exit status.
 async fn follow(fixture: &Fixture, options: AttachOptions) -> (Vec<u8>, v1::Exit) {
-    // `Progress` tracks how far the output has been shown. `Wire` is the stream, which reopens itself with the request that it is given.
+    // `Progress` tracks how far the output has been shown. `ReconnectingStream` reopens itself with the request that it is given.
     let mut progress = Progress::new(options);
-    let (mut wire, first) = Wire::open(&fixture.client, "attach", progress.open_request(None)).await.unwrap();
+    let (mut wire, first) =
+        ReconnectingStream::open(&fixture.client, "attach", progress.open_request(None)).await.unwrap();
     let mut shown = Vec::new();
     let mut cut_at = CUT_AFTER;
     let mut action = progress.on_message(first);
@@ -153,7 +154,7 @@ async fn follow(fixture: &Fixture, options: AttachOptions) -> (Vec<u8>, v1::Exit
                 shown.extend_from_slice(&data);
             }
             AttachAction::Ended(exit) => return (shown, exit),
-            AttachAction::Ready(_) | AttachAction::Ask(_) | AttachAction::Nothing => {}
+            AttachAction::Ready(_) | AttachAction::QueryTerminal(_) | AttachAction::Nothing => {}
         }
         action = match wire.next(&progress.open_request(None)).await {
             Event::Message(message) => progress.on_message(message),
@@ -175,7 +176,7 @@ async fn no_byte_is_lost_or_repeated_when_the_connection_is_cut() {
     assert_eq!(exit.code, Some(3));
     assert_eq!(shown.len() as u64, OUTPUT_BYTES);
     assert!(shown.iter().enumerate().all(|(at, shown)| *shown == output_byte(at as u64)));
-    assert!(fixture.opens.lock().unwrap().len() > 2, "it was cut several times");
+    assert!(fixture.opens.lock().unwrap().len() > 2, "the client reconnected several times");
 }
 
 #[tokio::test]
@@ -187,17 +188,23 @@ async fn a_terminal_gets_one_snapshot_and_then_resumes_from_its_offset() {
     assert_eq!(shown.len() as u64, 6 + OUTPUT_BYTES - ATTACH_OFFSET);
     let opens = fixture.opens.lock().unwrap();
     assert!(!opens[0].steal && opens[0].from_offset.is_none() && opens[0].epoch.is_none());
-    let again = opens.last().unwrap();
-    assert!(again.from_offset.unwrap() > ATTACH_OFFSET && again.epoch.unwrap().index == 9);
-    assert!(again.steal, "the client takes the keyboard back from its own lost connection");
+    let reopen = opens.last().unwrap();
+    assert!(reopen.from_offset.unwrap() > ATTACH_OFFSET && reopen.epoch.unwrap().index == 9);
+    assert!(reopen.steal, "the client takes over as driver from its own lost connection");
 }
 
 #[tokio::test]
 async fn a_refusal_is_reported_without_retries() {
     let has_other_driver = true;
     let fixture = set_up(has_other_driver).await;
-    let refused = Wire::open(&fixture.client, "attach", Progress::new(options()).open_request(None)).await;
-    assert_eq!(refused.unwrap_err().exit(), Exit::Conflict);
+    let refused =
+        ReconnectingStream::open(&fixture.client, "attach", Progress::new(options()).open_request(None))
+            .await;
+    assert_eq!(refused.unwrap_err().exit_status(), Exit::Conflict);
     let stolen = AttachOptions { steal: true, ..options() };
-    assert!(Wire::open(&fixture.client, "attach", Progress::new(stolen).open_request(None)).await.is_ok());
+    assert!(
+        ReconnectingStream::open(&fixture.client, "attach", Progress::new(stolen).open_request(None))
+            .await
+            .is_ok()
+    );
 }

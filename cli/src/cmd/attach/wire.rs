@@ -1,5 +1,5 @@
-//! The gRPC stream of `stratavore attach`, which carries input to a runner and its output back. `Wire` reopens the stream whenever it
-//! breaks, through any node that responds.
+//! The gRPC stream of `stratavore attach`, which carries input to a runner (a command that the cluster runs) and its output back.
+//! `ReconnectingStream` reopens the stream whenever it breaks, through any node that responds.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use crate::client::{self, AttemptError, Client};
 use crate::errors::{Failure, Result};
 
 /// The capacity of the request queue. It is ample for keystrokes; a large paste has to wait for space.
-const REQUESTS_QUEUED: usize = 64;
+const REQUEST_QUEUE_CAPACITY: usize = 64;
 
-/// First pause before a lost stream is opened again; doubled each time.
+/// The first pause before a lost stream is reopened. The pause doubles after each failed attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// The longest pause is short, because a user is waiting.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Timeout of one attempt to open; after it another node is tried.
+/// The time limit for one attempt to reopen the stream. After a timeout, another node is tried.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open stream: its responses, and the sender for its requests.
@@ -37,25 +37,27 @@ enum State<'a> {
     Open {
         stream: Box<Streaming<AttachResponse>>,
         requests: mpsc::Sender<AttachRequest>,
-        /// The runner's host has replied. Input is held back until then, because the reply says how much of it has already arrived.
+        /// Whether the runner's host has sent its first message, `Ready`. Input is held back until then, because that message
+        /// says how much input the host has already received.
         ready: bool,
     },
 }
 
 /// An attach stream that reconnects automatically.
-pub(crate) struct Wire<'a> {
+pub(crate) struct ReconnectingStream<'a> {
     client: &'a Client,
     state: State<'a>,
     /// The pause before the next attempt to reopen the stream.
     pause: Duration,
     lost_at: Option<Instant>,
-    /// The stream has ended once without an exit message, and has delivered nothing new since it was reopened.
+    /// Set when the stream ends without reporting the runner's exit. It is cleared when the reopened stream delivers something
+    /// new. If the stream ends again while this is set, the result is [`Event::End`].
     ended_early: bool,
 }
 
-impl std::fmt::Debug for Wire<'_> {
+impl std::fmt::Debug for ReconnectingStream<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Wire").field("lost_at", &self.lost_at).finish_non_exhaustive()
+        f.debug_struct("ReconnectingStream").field("lost_at", &self.lost_at).finish_non_exhaustive()
     }
 }
 
@@ -65,41 +67,43 @@ pub(crate) enum Event {
     Message(AttachResponse),
     /// The stream broke, or an attempt to reopen it failed. The next attempt follows automatically.
     Lost,
-    /// The node refused to open or to continue the stream, for example because the runner is gone or another user has its keyboard.
+    /// The node refused to open or to continue the stream, for example because the runner is gone, or because another user
+    /// controls the runner's input.
     Refused(Status),
-    /// The other side ended the stream without an exit message, twice.
+    /// The other side ended the stream without reporting the runner's exit, and did so again after the stream was reopened.
     End,
     Fatal(Failure),
 }
 
-impl<'a> Wire<'a> {
-    /// Opens the stream, with the same retries as any read, and returns its first message too. `doing` describes the operation in errors.
+impl<'a> ReconnectingStream<'a> {
+    /// Opens the stream, and returns it together with its first message. Failed attempts are retried as for any read-only call.
+    /// `operation` names this action in error messages.
     ///
     /// # Errors
-    /// The cluster's refusal, or that no node responded in time.
+    /// Fails if the cluster refuses the request, or if no node responds in time.
     pub(crate) async fn open(
         client: &'a Client,
-        doing: &str,
-        open: AttachOpen,
+        operation: &str,
+        open_request: AttachOpen,
     ) -> Result<(Self, AttachResponse)> {
         // The closure can return only the stream, so it passes the sender and the first message out through these cells.
         let sender = RefCell::new(None);
         let first = RefCell::new(None);
-        let resumed = false;
+        let is_reopening = false;
         let stream = client
-            .open(doing, resumed, async |channel| {
-                let (requests, stream) = open_stream(channel, open.clone()).await?;
+            .open_stream(operation, is_reopening, async |channel| {
+                let (requests, stream) = open_stream(channel, open_request.clone()).await?;
                 let mut stream = stream.into_inner();
-                // A refusal by the host arrives as the first item of the stream. Read it here, so that it is retried or reported like a
-                // refused call.
-                let message = stream.message().await?.ok_or_else(ended_at_once)?;
+                // A refusal by the host arrives as the first item of the stream. Read it here, so that it is retried or reported
+                // like a refused call.
+                let message = stream.message().await?.ok_or_else(ended_at_start_error)?;
                 sender.replace(Some(requests));
                 first.replace(Some(message));
                 Ok(tonic::Response::new(stream))
             })
             .await?;
         let (Some(requests), Some(message)) = (sender.take(), first.take()) else {
-            return Err(Failure::from_status(&ended_at_once(), doing));
+            return Err(Failure::from_status(&ended_at_start_error(), operation));
         };
         let state = State::Open { stream: Box::new(stream), requests, ready: true };
         Ok((Self { client, state, pause: PAUSE_MIN, lost_at: None, ended_early: false }, message))
@@ -123,13 +127,13 @@ impl<'a> Wire<'a> {
         self.state = State::Waiting { until: Instant::now() };
     }
 
-    /// Returns the next event. If the stream is lost, this reopens it with the request `open`. Cancel-safe.
-    pub(crate) async fn next(&mut self, open: &AttachOpen) -> Event {
+    /// Returns the next event. If the stream is lost, this reopens it with `open_request`. Cancel-safe.
+    pub(crate) async fn next(&mut self, open_request: &AttachOpen) -> Event {
         loop {
-            let failed = match &mut self.state {
+            let error = match &mut self.state {
                 State::Waiting { until } => {
                     sleep_until(*until).await;
-                    self.state = State::Opening(Box::pin(try_open(self.client, open.clone())));
+                    self.state = State::Opening(Box::pin(try_open(self.client, open_request.clone())));
                     continue;
                 }
                 State::Opening(opening) => match opening.await {
@@ -137,14 +141,15 @@ impl<'a> Wire<'a> {
                         self.state = State::Open { stream, requests, ready: false };
                         continue;
                     }
-                    Err(failed) => failed,
+                    Err(error) => error,
                 },
                 State::Open { stream, ready, .. } => match stream.message().await {
                     Ok(Some(message)) => {
                         *ready = true;
                         self.pause = PAUSE_MIN;
                         self.lost_at = None;
-                        // Every reopened stream begins with `Ready`, so that message does not count as something new.
+                        // A new message clears `ended_early`. `Ready` does not count as new, since every reopened stream begins
+                        // with it.
                         self.ended_early &=
                             matches!(message.message, Some(attach_response::Message::Ready(_)));
                         return Event::Message(message);
@@ -158,7 +163,7 @@ impl<'a> Wire<'a> {
                     Err(status) => self.client.classify_error(status),
                 },
             };
-            return match failed {
+            return match error {
                 AttemptError::Fatal(failure) => Event::Fatal(failure),
                 AttemptError::Refused(status) if !is_transient(&status) => Event::Refused(status),
                 AttemptError::Refused(_) | AttemptError::Unreached(_) | AttemptError::Broken(_) => {
@@ -177,15 +182,15 @@ impl<'a> Wire<'a> {
     }
 }
 
-/// Whether the error clears once a node, a leader or an agent is back.
+/// Whether the error is expected to go away once the node, the cluster's leader or the runner's host is reachable again.
 fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
-async fn try_open(client: &Client, open: AttachOpen) -> std::result::Result<Opened, AttemptError> {
+async fn try_open(client: &Client, open_request: AttachOpen) -> std::result::Result<Opened, AttemptError> {
     let requests = RefCell::new(None);
     let opening = client.attempt_once(async |channel| {
-        let (sender, stream) = open_stream(channel, open.clone()).await?;
+        let (sender, stream) = open_stream(channel, open_request.clone()).await?;
         requests.replace(Some(sender));
         Ok(stream)
     });
@@ -194,23 +199,23 @@ async fn try_open(client: &Client, open: AttachOpen) -> std::result::Result<Open
         return Err(AttemptError::Broken("no answer".to_owned()));
     };
     let stream = opened?;
-    let sender = requests.take().ok_or_else(|| AttemptError::Refused(ended_at_once()))?;
+    let sender = requests.take().ok_or_else(|| AttemptError::Refused(ended_at_start_error()))?;
     Ok((Box::new(stream), sender))
 }
 
 async fn open_stream(
     channel: tonic::transport::Channel,
-    open: AttachOpen,
+    open_request: AttachOpen,
 ) -> std::result::Result<(mpsc::Sender<AttachRequest>, tonic::Response<Streaming<AttachResponse>>), Status> {
-    let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED);
-    let first = AttachRequest { message: Some(attach_request::Message::Open(open)) };
-    requests.try_send(first).map_err(|_| ended_at_once())?;
+    let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+    let first = AttachRequest { message: Some(attach_request::Message::Open(open_request)) };
+    requests.try_send(first).map_err(|_| ended_at_start_error())?;
     let stream = client::terminal(channel).attach(ReceiverStream::new(receiver)).await?;
     Ok((requests, stream))
 }
 
-fn ended_at_once() -> Status {
-    Status::unavailable("the node ended the stream before it began")
+fn ended_at_start_error() -> Status {
+    Status::unavailable("the node ended the stream before sending any message")
 }
 
 /// Completes when the request queue has space. It never completes if there is no stream.
@@ -218,7 +223,7 @@ pub(super) async fn wait_for_capacity(requests: Option<&mpsc::Sender<AttachReque
     match requests {
         Some(requests) => {
             if requests.reserve().await.is_err() {
-                // The stream has ended, which `Wire::next` reports.
+                // The stream has ended, which `ReconnectingStream::next` reports.
                 std::future::pending::<()>().await;
             }
         }

@@ -1,6 +1,10 @@
-//! Lets `stratavore mcp` and `stratavore acp` start sessions, send them messages and stop them. These sessions run as chats: the agent
-//! program has no screen, and takes its messages as lines on its input. A message from here is never interpreted as the answer to one of
-//! the agent's questions.
+//! Starts sessions, sends them messages and stops them, on behalf of `stratavore mcp` and `stratavore acp`. These two commands
+//! let other programs use the cluster, through the Model Context Protocol (MCP) and the Agent Client Protocol (ACP).
+//!
+//! A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the process that currently runs the
+//! session. The sessions here run as *chats*: the coding agent shows no terminal interface, and reads messages as lines from its
+//! input. A coding agent can also ask a person questions, for example for permission. Those are answered by other means: a
+//! message that this module sends never counts as an answer.
 //!
 //! Nothing here prints to stdout, which both commands need for their protocols.
 
@@ -9,7 +13,7 @@ mod turn;
 use std::time::{Duration, Instant};
 
 use clap::{Args, FromArgMatches};
-use stratavore_adapter::{ChatCommand, Kind, recognise};
+use stratavore_adapter::{ChatCommand, Kind, recognise_kind};
 use stratavore_proto::v1::{KillRunnersRequest, Session};
 use uuid::Uuid;
 
@@ -18,23 +22,25 @@ use super::launch::{self, LaunchArgs};
 use super::{resume, send};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
-use crate::{client, read, session};
+use crate::{client, cluster_reads, session};
 
 /// The maximum size of the first message, which is part of the launch request.
 pub(super) const FIRST_MESSAGE_BYTES_MAX: usize = 16 * 1024;
-/// A message is sent in calls of at most this size.
+/// A long message is split into pieces of at most this size, and each piece is sent in its own API call.
 const PIECE_BYTES: usize = 64 * 1024;
-/// How long calls are retried: long enough for an election, and for the host to reconnect to another node.
+/// How long API calls are retried. This is long enough for a Raft election, and for the session's host to reconnect to another
+/// node.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Whether the failure is temporary, so that the same call may succeed later.
 pub(super) fn is_transient(failure: &Failure) -> bool {
-    matches!(failure.exit(), Exit::Unreachable | Exit::Timeout)
+    matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout)
 }
 
-/// Refuses `--god`, which lifts quotas and budgets. These commands act for programs, and programs must stay within those limits.
-pub(super) fn refuse_god(app: &App) -> Result<()> {
+/// Refuses `--god`, the flag that exempts a launch from quotas and spending limits. The users of `mcp` and `acp` are programs,
+/// which must stay within those limits.
+pub(super) fn refuse_god_flag(app: &App) -> Result<()> {
     match app.globals.god {
         None => Ok(()),
         Some(_) => Err(Failure::usage("--god cannot be used with this command")
@@ -43,14 +49,14 @@ pub(super) fn refuse_god(app: &App) -> Result<()> {
     }
 }
 
-/// Parses the arguments of `launch PROJECT --chat --no-tty --detach` with these additional options.
+/// Parses the arguments of `launch PROJECT --chat --no-tty --detach` followed by `options`.
 pub(super) fn launch_args(project: &str, options: &[String]) -> Result<LaunchArgs> {
     // "-" is a placeholder for the project, which is filled in after parsing.
-    let words = ["launch", "-", "--chat", "--no-tty", "--detach"]
+    let command_line = ["launch", "-", "--chat", "--no-tty", "--detach"]
         .into_iter()
         .chain(options.iter().map(String::as_str));
     let parsed = LaunchArgs::augment_args(clap::Command::new("launch"))
-        .try_get_matches_from(words)
+        .try_get_matches_from(command_line)
         .and_then(|matches| LaunchArgs::from_arg_matches(&matches));
     let args = parsed.map_err(|error| {
         let text = error.to_string();
@@ -60,15 +66,17 @@ pub(super) fn launch_args(project: &str, options: &[String]) -> Result<LaunchArg
     Ok(LaunchArgs { project: project.into(), ..args })
 }
 
-/// Launches a chat, by default with the project's agent or else Claude Code. `message` may be empty.
+/// Launches a chat. If `args` names neither a coding agent nor a command, the project's coding agent is used, or Claude Code if
+/// the project has none. `message` is the first message, and can be empty.
 pub(super) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Result<Session> {
     if args.session.agent.is_none() && args.command.is_empty() {
-        let project = read::project_for_launch(app, &args.project).await?.unwrap_or_default();
-        let project_agent = Kind::parse(&project.agent).unwrap_or_else(|| recognise(&project.command));
-        // `Kind::Command` means that the project runs no agent. `None` leaves the choice to the project.
+        let project = cluster_reads::fetch_project_for_launch(app, &args.project).await?.unwrap_or_default();
+        let project_agent = Kind::parse(&project.agent).unwrap_or_else(|| recognise_kind(&project.command));
+        // `Kind::Command` means that the project runs a plain command and no coding agent. For any other kind, the field stays
+        // `None`, and the launch uses the project's coding agent.
         args.session.agent = (project_agent == Kind::Command).then_some(Kind::Claude);
     }
-    let mut request = Box::pin(launch::request(app, &args)).await?;
+    let mut request = Box::pin(launch::build_request(app, &args)).await?;
     if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
         session.message = message.into();
     }
@@ -77,12 +85,13 @@ pub(super) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Res
     Box::pin(get_with_retries(app, launched.runners.first().map_or("", |runner| &runner.id))).await
 }
 
-/// Reads a session right after a launch or a message. It retries through a fail-over, because a caller that got an error now would
-/// assume that nothing had happened, and would launch or send again.
-pub(super) async fn get_with_retries(app: &App, name: &str) -> Result<Session> {
+/// Fetches a session by its name or id, or by its runner's id. This is for use right after a launch or a message. Temporary
+/// failures are retried, because a caller that got an error would assume that nothing had happened, and would launch or send
+/// again.
+pub(super) async fn get_with_retries(app: &App, name_or_id: &str) -> Result<Session> {
     let began = Instant::now();
     loop {
-        match session::get(app, name).await {
+        match session::get(app, name_or_id).await {
             Err(failure) if is_transient(&failure) && began.elapsed() < RETRY_TIMEOUT => {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -91,45 +100,53 @@ pub(super) async fn get_with_retries(app: &App, name: &str) -> Result<Session> {
     }
 }
 
-/// Sends a message to a session that is not busy. This begins a *turn*: the agent's work on one message. A session that is not `live` has
-/// no runner, and is resumed first. With `no_queue` the resume is refused if it would have to wait in the queue.
+/// Sends a message to a session, which must not be busy. This begins a *turn*: the coding agent's work on one message.
+///
+/// If `session.live` is false, the session has no runner and is resumed first. If `no_queue` is set and the new runner would have
+/// to wait for quota or for a host, the call fails instead.
 pub(super) async fn send_message(
     app: &App,
     session: &Session,
     message: &str,
     no_queue: bool,
 ) -> Result<Turn> {
-    if session::kind(session) == Kind::Command {
+    if session::coding_agent_kind(session) == Kind::Command {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
             .cause("it is a plain command")
-            .next("start a session of an agent"));
+            .next("start a session that runs a coding agent"));
     }
     if session.live {
-        send_order(app, session, &ChatCommand::Say(message.into())).await?;
+        send_chat_command(app, session, &ChatCommand::Say(message.into())).await?;
     } else {
-        Box::pin(resume::as_chat(app, &session.id, Some(message), no_queue)).await?;
+        Box::pin(resume::resume_as_chat(app, &session.id, Some(message), no_queue)).await?;
     }
-    Ok(Turn::after(session, message))
+    Ok(Turn::started_by(session, message))
 }
 
-/// Writes a message or a cancellation to the input of a running chat. Retries reuse the request id, so the input arrives only once.
-pub(super) async fn send_order(app: &App, session: &Session, order: &ChatCommand) -> Result<()> {
-    let line = order.line();
-    // An agent that speaks the Agent Client Protocol (ACP) always takes messages in this way.
-    let is_chat = session::spec(session).chat || session::kind(session) == Kind::Acp;
+/// Writes a message or a cancellation to the input of a running chat. Retries reuse the request id, so the input arrives only
+/// once.
+pub(super) async fn send_chat_command(app: &App, session: &Session, command: &ChatCommand) -> Result<()> {
+    let line = command.encode();
+    // A coding agent that itself speaks ACP always runs as a chat.
+    let is_chat =
+        session::session_launch_settings(session).chat || session::coding_agent_kind(session) == Kind::Acp;
     if !is_chat {
         return Err(Failure::new(Exit::Conflict, format!("{} cannot take this message", session.name))
-            .cause("it runs as a task, or on its own screen")
+            .cause(
+                "it is not a chat: it runs as a one-off task, or with the coding agent's terminal interface",
+            )
             .next("stop it and send the message again: it then resumes as a chat"));
     }
     let (mut rest, began) = (line.as_str(), Instant::now());
     while !rest.is_empty() {
         let piece;
         (piece, rest) = rest.split_at(rest.floor_char_boundary(PIECE_BYTES));
+        // Reuse the command `stratavore send`, which types text into a runner.
         let args = send::SendArgs {
             runner: session.runner.clone(),
             text: vec![piece.into()],
             keys: Vec::new(),
+            // Do not override another user who is attached to the runner and controls its keyboard.
             steal: false,
             request_id: Some(Uuid::now_v7()),
         };
@@ -148,12 +165,12 @@ pub(super) async fn stop(app: &App, session: &Session) -> Result<()> {
     if !session.live {
         return Ok(());
     }
-    let call = async |channel, request_id| {
+    let kill_runner = async |channel, request_id| {
         let request =
             KillRunnersRequest { request_id, runners: vec![session.runner.clone()], ..Default::default() };
         client::runners(channel).kill_runners(request).await
     };
-    match Box::pin(app.client()?.mutate(&format!("stop {}", session.name), None, call)).await {
+    match Box::pin(app.client()?.mutate(&format!("stop {}", session.name), None, kill_runner)).await {
         Err(failure) if failure.reason() != "runner_ended" => Err(failure),
         _ => Ok(()),
     }

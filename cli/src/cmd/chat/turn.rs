@@ -1,64 +1,71 @@
-//! Detects the end of a turn, which is one message to an agent and all the work that follows from it. `stratavore mcp` and `stratavore
-//! acp` poll the session's record and pass it to `Turn`.
+//! Detects the end of a *turn*: one message to a coding agent, and all the work that follows from it. A *session* is one
+//! conversation with a coding agent. `stratavore mcp` and `stratavore acp` fetch the `Session` repeatedly, and pass each copy to
+//! [`Turn::is_over`].
+//!
+//! A *checkpoint* is a stored copy of the session's files. A *runner* is the process that runs the coding agent on a host.
+//! [`latest_report`] returns the summary that the host last sent about the session, which includes its number of turns.
 
 use std::time::{Duration, Instant};
 
 use stratavore_proto::v1::Session;
 
-use crate::session::summary;
+use crate::session::latest_report;
 
-/// The agent may not count a slash command or a cancelled turn as a turn. Such a turn is over when the session has been idle this long.
+/// The coding agent does not always count a slash command or a cancelled turn in the session's number of turns. Such a turn is
+/// over when the session has not been busy for this long.
 const UNCOUNTED_TIMEOUT: Duration = Duration::from_secs(5);
-/// Any turn is over when the session has been idle this long, even if the agent never took the message or the files were never stored.
+/// Any turn is over when the session has not been busy for this long, even if the coding agent never received the message or the
+/// turn's checkpoint was never stored.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the session is starting, working, stopping or waiting for something, and so cannot take a new message.
 pub(crate) fn is_busy(session: &Session) -> bool {
-    // A `resting` session has no runner. A `found` one is known only from its stored files.
+    // A `resting` session has no runner. A `found` session has none either, and exists only as stored files.
     !matches!(session.state.as_str(), "idle" | "failed" | "resting" | "found")
 }
 
 /// A turn whose end is awaited. The default value waits for the end of whatever the session is doing now.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Turn {
-    /// The number of turns that the session will have completed when this one ends.
-    number: u32,
-    /// The turn may end without raising the session's number of turns.
+    /// The number of turns that the session will have completed when this turn ends.
+    turns_at_end: u32,
+    /// Whether the turn might end without raising the session's number of turns.
     pub(crate) may_be_uncounted: bool,
     /// When [`Self::is_over`] first saw the session not busy; `None` while it is busy.
     idle_since: Option<Instant>,
 }
 
 impl Turn {
-    /// The turn that `message` begins. `session` must have been read before the message was sent.
-    pub(crate) fn after(session: &Session, message: &str) -> Self {
-        let number = summary(session).turns.saturating_add(1);
-        Self { number, may_be_uncounted: message.trim_start().starts_with('/'), idle_since: None }
+    /// Returns the turn that `message` starts. `session` must have been fetched before the message was sent.
+    pub(crate) fn started_by(session: &Session, message: &str) -> Self {
+        let turns_at_end = latest_report(session).turns.saturating_add(1);
+        Self { turns_at_end, may_be_uncounted: message.trim_start().starts_with('/'), idle_since: None }
     }
 
-    /// Whether the agent has handled the message. It has not if the message was lost in a host failure, or if the program exited first.
-    pub(crate) fn has_happened(&self, session: &Session) -> bool {
-        self.may_be_uncounted || summary(session).turns >= self.number
+    /// Whether the coding agent has handled the message. This is false if the message was lost in a host failure, or if the
+    /// coding agent exited first. A turn that might be uncounted is always assumed to have been handled.
+    pub(crate) fn was_handled(&self, session: &Session) -> bool {
+        self.may_be_uncounted || latest_report(session).turns >= self.turns_at_end
     }
 
-    /// Whether the turn has ended. If the session's files are stored after each turn, that checkpoint must have been stored too.
+    /// Whether the turn has ended. In a session that has checkpoints, the turn's checkpoint must have been stored too.
     pub(crate) fn is_over(&mut self, session: &Session, now: Instant) -> bool {
         if is_busy(session) {
             self.idle_since = None;
             return false;
         }
-        let (summary, idle) = (summary(session), now - *self.idle_since.get_or_insert(now));
-        // Do not wait for a checkpoint if the session has never had one, or if it reports a problem with storing.
-        let is_stored = summary.checkpoint_turn >= summary.turns
+        let (summary, idle_time) = (latest_report(session), now - *self.idle_since.get_or_insert(now));
+        // Do not wait for a checkpoint if the session has never had one, or if it reports a problem with storing its files.
+        let is_done_storing = summary.checkpoint_turn >= summary.turns
             || summary.checkpoint.is_empty()
             || !summary.problem.is_empty();
         // A session that is not `live` has no runner, so nothing more will happen.
         !session.live
-            || idle >= IDLE_TIMEOUT
-            || if summary.turns >= self.number {
-                is_stored
+            || idle_time >= IDLE_TIMEOUT
+            || if summary.turns >= self.turns_at_end {
+                is_done_storing
             } else {
-                self.may_be_uncounted && idle >= UNCOUNTED_TIMEOUT
+                self.may_be_uncounted && idle_time >= UNCOUNTED_TIMEOUT
             }
     }
 }
@@ -81,28 +88,28 @@ mod tests {
 
     #[test]
     fn a_turn_is_over_when_it_is_counted_and_checkpointed_and_the_session_is_idle() {
-        let (mut turn, now) = (Turn::after(&session_in("idle", 1, 1), "work"), Instant::now());
-        for early in [
+        let (mut turn, now) = (Turn::started_by(&session_in("idle", 1, 1), "work"), Instant::now());
+        for unfinished in [
             session_in("idle", 1, 1),
             session_in("waiting", 1, 1),
             session_in("working", 2, 2),
             session_in("lost", 2, 2),
             session_in("idle", 2, 1),
         ] {
-            assert!(!turn.is_over(&early, now), "{early:?}");
+            assert!(!turn.is_over(&unfinished, now), "{unfinished:?}");
         }
-        assert!(turn.is_over(&session_in("idle", 2, 2), now) && turn.has_happened(&session_in("idle", 2, 2)));
+        assert!(turn.is_over(&session_in("idle", 2, 2), now) && turn.was_handled(&session_in("idle", 2, 2)));
         assert!(
             turn.is_over(&session_in("resting", 1, 1), now)
-                && !turn.has_happened(&session_in("resting", 1, 1))
+                && !turn.was_handled(&session_in("resting", 1, 1))
         );
     }
 
     #[test]
-    fn a_turn_of_an_idle_session_ends_after_a_timeout() {
+    fn a_turn_that_is_never_counted_ends_after_the_session_has_been_idle_for_a_timeout() {
         let (idle, now) = (session_in("idle", 1, 1), Instant::now());
         for (message, max_wait) in [("/cost", UNCOUNTED_TIMEOUT), ("work", IDLE_TIMEOUT)] {
-            let mut turn = Turn::after(&idle, message);
+            let mut turn = Turn::started_by(&idle, message);
             assert!(!turn.is_over(&idle, now) && !turn.is_over(&idle, now + max_wait / 2));
             assert!(turn.is_over(&idle, now + max_wait));
         }

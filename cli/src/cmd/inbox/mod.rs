@@ -1,4 +1,5 @@
-//! `stratavore inbox`: lists and answers the questions that agents ask, such as a request for permission to run a command.
+//! `stratavore inbox`: lists and answers the questions that coding agents ask, such as a request for permission to run a
+//! command.
 
 mod policy;
 
@@ -21,8 +22,9 @@ use crate::{complete, view};
 
 /// The pause before `--watch` opens its stream again after the stream broke.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
-/// How long `inbox answer` waits for the agent program to confirm that it has received the answer.
+/// How long `inbox answer` waits for the coding agent to confirm that it has received the answer.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
+const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InboxArgs {
@@ -51,7 +53,7 @@ enum InboxCommand {
         #[arg(add = complete::questions())]
         question: String,
     },
-    /// Answer a question. The first answer counts.
+    /// Answer a question. If several people answer, only the first answer counts.
     #[command(after_help = "Examples:\n  stratavore inbox answer 3f2a allow\n  \
         stratavore inbox answer 3f2a deny --text 'use the staging database'\n  stratavore inbox answer 9c01 2")]
     Answer(AnswerArgs),
@@ -66,13 +68,14 @@ struct AnswerArgs {
     /// The question's id, or a unique prefix of it.
     #[arg(add = complete::questions())]
     question: String,
-    /// allow, deny, always, or an option's label or number.
+    /// `allow`, `deny`, `always` (also allow such requests while the coding agent runs), or the label or number of an option that
+    /// the question offers.
     #[arg(group = "answer")]
     choice: Option<String>,
-    /// A free-text answer. For a tool or a plan, this denies the request and gives the reason.
+    /// A free-text answer. If the question asks to approve a tool call or a plan, this denies it, with the text as the reason.
     #[arg(long, group = "answer", allow_hyphen_values = true)]
     text: Option<String>,
-    /// Idempotency key.
+    /// Idempotency key: repeating the command with the same UUID takes effect only once.
     #[arg(long, value_name = "UUID")]
     request_id: Option<Uuid>,
 }
@@ -80,14 +83,14 @@ struct AnswerArgs {
 /// Runs `inbox` or one of its subcommands.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails if the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
     let (project, session) = (args.project.unwrap_or_default(), args.session.unwrap_or_default());
     match args.command {
         Some(InboxCommand::Show { question }) => {
             let request = GetQuestionRequest { question };
             let call = async |channel| client::inbox(channel).get_question(request.clone()).await;
-            view::inbox::show(app.output(), app.client()?.read("get the question", call).await?)?;
+            view::inbox::print_in_full(app.output(), app.client()?.read("get the question", call).await?)?;
         }
         Some(InboxCommand::Answer(args)) => Box::pin(answer(app, args)).await?,
         Some(InboxCommand::Policy(args)) => Box::pin(policy::run(app, args)).await?,
@@ -96,18 +99,20 @@ pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
             let request = ListQuestionsRequest { project, session, all: args.all };
             let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
             let listed = app.client()?.read("list the questions", call).await?;
-            view::inbox::list(app.output(), &listed.questions, listed.more)?;
+            let omitted_count = listed.more;
+            view::inbox::print_list(app.output(), &listed.questions, omitted_count)?;
         }
     }
     OK
 }
 
-/// Reads the current state of a question. It uses the list call, because `GetQuestion` would also fetch the full text from the host.
-async fn reload_question(app: &App, known: &Question) -> Result<Option<Question>> {
-    let request = ListQuestionsRequest { session: known.session.clone(), all: true, ..Default::default() };
+/// Reads the current state of a question. It calls `ListQuestions`, because `GetQuestion` would also fetch the question's full
+/// text from the host on which the coding agent runs.
+async fn reload_question(app: &App, outdated: &Question) -> Result<Option<Question>> {
+    let request = ListQuestionsRequest { session: outdated.session.clone(), all: true, ..Default::default() };
     let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
     let listed = app.client()?.read("look at the question", call).await?.questions;
-    Ok(listed.into_iter().find(|question| question.id == known.id))
+    Ok(listed.into_iter().find(|question| question.id == outdated.id))
 }
 
 async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
@@ -117,6 +122,7 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
             question: args.question.clone(),
             choice: args.choice.clone().unwrap_or_default(),
             text: args.text.clone().unwrap_or_default(),
+            // The interface through which the answer is given, for the audit log.
             through: "cli".into(),
         };
         client::inbox(channel).answer_question(request).await
@@ -124,52 +130,60 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
     let operation = format!("answer question {}", crate::filter::one_line(&args.question));
     let mut question =
         app.client()?.mutate(&operation, args.request_id, call).await?.question.unwrap_or_default();
-    // A question is in the state `sent` from the answer until the agent program confirms that it has received the answer.
-    let receipt = async {
+    // An answered question is in the state `sent` until the coding agent confirms that it has received the answer.
+    let wait_for_receipt = async {
         while question.state == "sent" {
-            tokio::time::sleep(RECEIPT_TIMEOUT / 40).await;
+            tokio::time::sleep(RECEIPT_POLL_INTERVAL).await;
             let Ok(Some(current)) = reload_question(app, &question).await else { return };
             question = current;
         }
     };
-    Box::pin(tokio::time::timeout(RECEIPT_TIMEOUT, receipt)).await.ok();
-    // The agent stopped waiting, or somebody answered in its own terminal, before this answer reached it.
+    Box::pin(tokio::time::timeout(RECEIPT_TIMEOUT, wait_for_receipt)).await.ok();
+    // The answer arrived too late: the coding agent had stopped waiting, or somebody had answered directly in the coding agent's
+    // terminal.
     if question.state == "closed" || question.answered_through == "terminal" {
         return Err(Failure::new(Exit::Conflict, "your answer did not count")
-            .cause(format!("question {} is {}", question.id, view::inbox::outcome(&question)))
+            .cause(format!("question {} is {}", question.id, view::inbox::describe_outcome(&question)))
             .next(format!("stratavore attach {}", question.session_name)));
     }
+    let omitted_count = 0;
     match app.output() {
-        Output::Json => view::inbox::list(Output::Json, &[question], 0),
+        Output::Json => view::inbox::print_list(Output::Json, &[question], omitted_count),
         Output::Table => view::inbox::print_change(Output::Table, &question),
     }
 }
 
-/// Prints each question when it appears or changes. Every message of the stream lists all questions that are still pending.
+/// Prints each question when it appears or changes. Every message of the stream lists all questions that have not ended yet.
 async fn watch(app: &App, request: WatchQuestionsRequest) -> Result<()> {
-    let (mut last_listed, mut has_listed) = (BTreeMap::<String, Question>::new(), false);
+    let (mut last_listed, mut has_received_list) = (BTreeMap::<String, Question>::new(), false);
     loop {
         let call = async |channel| client::inbox(channel).watch_questions(request.clone()).await;
-        let mut stream = app.client()?.open("watch the inbox", has_listed, call).await?;
+        // If a list has already been received, an earlier stream was lost. The client then retries for longer than it does for
+        // the first stream.
+        let mut stream = app.client()?.open_stream("watch the inbox", has_received_list, call).await?;
         let status = loop {
             let current = match stream.message().await {
-                Ok(Some(answer)) => answer.questions,
+                Ok(Some(response)) => response.questions,
                 Ok(None) => break tonic::Status::unavailable("the node ended the stream"),
                 Err(status) => break status,
             };
-            if !std::mem::replace(&mut has_listed, true) && current.is_empty() {
+            if !std::mem::replace(&mut has_received_list, true) && current.is_empty() {
+                // No coding agent has an open question.
                 view::print_message("nobody waits for an answer; new questions appear here");
             }
-            let mut before = std::mem::take(&mut last_listed);
+            let mut previously_listed = std::mem::take(&mut last_listed);
             for question in current {
-                if before.remove(&question.id).is_none_or(|known| known.state != question.state) {
+                if previously_listed
+                    .remove(&question.id)
+                    .is_none_or(|previous| previous.state != question.state)
+                {
                     view::inbox::print_change(app.output(), &question)?;
                 }
                 last_listed.insert(question.id.clone(), question);
             }
-            // The questions that are left in `before` are no longer listed. Print how each of them ended.
-            for gone in before.values() {
-                if let Ok(Some(question)) = Box::pin(reload_question(app, gone)).await {
+            // The questions that are left in `previously_listed` are no longer listed. Print how each of them ended.
+            for ended_question in previously_listed.values() {
+                if let Ok(Some(question)) = Box::pin(reload_question(app, ended_question)).await {
                     view::inbox::print_change(app.output(), &question)?;
                 }
             }

@@ -1,4 +1,5 @@
-//! `stratavore inbox policy`: adds, lists and removes policies, the rules that answer an agent's requests for permission automatically.
+//! `stratavore inbox policy`: adds, lists and removes policies. A policy is a rule that automatically answers a coding agent's
+//! requests for permission to use a tool.
 
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{AddPolicyRequest, ListPoliciesRequest, RemovePolicyRequest};
@@ -16,40 +17,42 @@ pub(super) struct PolicyArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum PolicyCommand {
-    /// Answer matching requests for permission automatically, in your name, for as long as you have the required role.
+    /// Add a policy that automatically answers permission requests in your name, in projects where you have the developer role.
     #[command(
         after_help = "Examples:\n  stratavore inbox policy add allow --project web --tool Bash --pattern 'git status*'\n  \
         stratavore inbox policy add deny --tool Bash --pattern 'git push*'"
     )]
     Add {
+        /// The answer to give.
         #[arg(value_parser = ["allow", "deny"])]
         choice: String,
-        /// The project that the rule applies to; by default all projects.
+        /// The project that the policy applies to; by default all projects.
         #[arg(long, add = complete::projects())]
         project: Option<String>,
         /// The tool's name, as `stratavore inbox` shows it: Bash, Edit, WebFetch.
         #[arg(long)]
         tool: String,
-        /// Must match the whole command, path or URL; by default every call matches. In an allow rule, * does not match shell operators.
+        /// A pattern for the whole command, path or URL, where * stands for any text; by default every use of the tool matches.
+        /// In an allow policy, * does not match shell operators.
         #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
         pattern: Option<String>,
-        /// Idempotency key.
+        /// Idempotency key: repeating the command with the same key has no further effect.
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
-    /// Show the rules.
+    /// Show the policies.
     #[command(after_help = "Example:\n  stratavore inbox policy list --project web")]
     List {
-        /// Only the rules that apply in this project.
+        /// Show only the policies that apply in this project.
         #[arg(long, add = complete::projects())]
         project: Option<String>,
     },
-    /// Remove a rule.
+    /// Remove a policy.
     #[command(after_help = "Example:\n  stratavore inbox policy remove 5d41402abc")]
     Remove {
-        /// The rule's id.
+        /// The policy's id.
         policy: String,
-        /// Idempotency key.
+        /// Idempotency key: repeating the command with the same key has no further effect.
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
@@ -59,18 +62,18 @@ pub(super) async fn run(app: &App, args: PolicyArgs) -> Result<()> {
     match args.command.unwrap_or(PolicyCommand::List { project: None }) {
         PolicyCommand::Add { choice, project, tool, pattern, request_id } => {
             let (project, pattern) = (project.unwrap_or_default(), pattern.unwrap_or_default());
-            // The request id is filled in below, with the one that `mutate` passes to `call`.
-            let rule = AddPolicyRequest { request_id: String::new(), project, tool, pattern, choice };
+            // The request id stays empty here. `call` receives it as an argument and fills it in.
+            let request = AddPolicyRequest { request_id: String::new(), project, tool, pattern, choice };
             let call = async |channel, request_id| {
-                client::inbox(channel).add_policy(AddPolicyRequest { request_id, ..rule.clone() }).await
+                client::inbox(channel).add_policy(AddPolicyRequest { request_id, ..request.clone() }).await
             };
             let added = app.client()?.mutate("add the policy", request_id, call).await?.policy;
-            view::inbox::policies(app.output(), added.as_slice())
+            view::inbox::print_policies(app.output(), added.as_slice())
         }
         PolicyCommand::List { project } => {
             let request = ListPoliciesRequest { project: project.unwrap_or_default() };
             let call = async |channel| client::inbox(channel).list_policies(request.clone()).await;
-            view::inbox::policies(
+            view::inbox::print_policies(
                 app.output(),
                 &app.client()?.read("list the policies", call).await?.policies,
             )

@@ -1,5 +1,8 @@
-//! `stratavore mcp`: a Model Context Protocol server on stdin and stdout. Its tools let a coding agent start other sessions, send them
-//! messages and read their results. This file handles the protocol; `tools` implements the tools.
+//! `stratavore mcp`: a Model Context Protocol server on stdin and stdout. Its tools let a coding agent start other sessions, send
+//! them messages and read their results. This file handles the protocol; `tools` implements the tools.
+//!
+//! A session is one conversation with a coding agent. A runner is a command that the cluster runs, such as a session's coding
+//! agent. This server often runs inside a runner, because the coding agent starts it.
 
 mod catalog;
 mod tools;
@@ -32,20 +35,20 @@ const CALLS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct McpArgs {
-    /// The project of calls that name none; inside a runner by default its own.
+    /// The project for tool calls that do not name one; inside a runner, the default is that runner's project.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
 }
 
-/// The `rmcp` library runs handlers in tasks that must be `Send`, but the cluster client is not `Send`. So the handlers pass each call
-/// through this channel to [`run_jobs`].
+/// The MCP request handler. The `rmcp` library runs handlers in tasks that must be `Send`, but the client that the tools use to
+/// call the cluster is not `Send`. The handler therefore passes each tool call through this channel to [`run_jobs`].
 struct Server(mpsc::Sender<Job>);
 
 /// One tool call that waits to be run.
 struct Job {
     call: CallToolRequestParams,
-    /// Receives the result. The channel closes if the MCP client cancels the call.
-    answer: oneshot::Sender<Result<Value>>,
+    /// The result is sent here. The channel closes if the MCP client cancels the call.
+    result_sender: oneshot::Sender<Result<Value>>,
 }
 
 impl ServerHandler for Server {
@@ -61,6 +64,7 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> std::result::Result<ListToolsResult, ErrorData> {
         let mut list = ListToolsResult::with_all_items(catalog::tools());
+        // From this protocol version on, the reply must include caching hints. A time to live of 0 means that it is never reused.
         if context.protocol_version().is_some_and(|version| version >= ProtocolVersion::V_2026_07_28) {
             (list.ttl_ms, list.cache_scope) = (Some(0), Some(CacheScope::Public));
         }
@@ -73,14 +77,17 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> std::result::Result<CallToolResponse, ErrorData> {
         if catalog::tools().iter().all(|tool| tool.name != call.name) {
-            return Err(ErrorData::invalid_params("there is no such tool; tools/list names them", None));
+            return Err(ErrorData::invalid_params(
+                "there is no such tool; call `tools/list` to see the available tools",
+                None,
+            ));
         }
-        let (answer, receiver) = oneshot::channel();
+        let (result_sender, receiver) = oneshot::channel();
         let result = async {
-            self.0.send(Job { call, answer }).await.ok()?;
+            self.0.send(Job { call, result_sender }).await.ok()?;
             receiver.await.ok()
         };
-        // A failure is returned as a tool result, and not as a protocol error, so that the model reads it and can react.
+        // A failure is returned as a tool result, and not as a protocol error, so that the coding agent sees it and can react.
         Ok(CallToolResponse::Complete(
             // `ct` is the token that is cancelled when the MCP client cancels the call.
             match context.ct.run_until_cancelled(Box::pin(result)).await.flatten() {
@@ -94,22 +101,23 @@ impl ServerHandler for Server {
 
 /// Serves until stdin ends.
 pub(crate) async fn run(app: &App, args: McpArgs) -> Result<ExitCode> {
-    // `--god` lifts quotas and budgets, and a program must stay within those.
-    chat::refuse_god(app)?;
-    // Inside a runner, act with that runner's identity, even if the host's user has a login.
+    // The global flag `--god` exempts sessions from quotas and spending budgets. A coding agent must stay within those limits, so
+    // the flag is refused here.
+    chat::refuse_god_flag(app)?;
+    // Inside a runner, call the cluster with that runner's identity, even if the Unix user has saved credentials for a cluster.
     app.prefer_runner_access();
     let project = args.project.or_else(|| Some(app.runner_access()?.project));
     let tools = Tools::new(app, project);
-    let (jobs, queue) = mpsc::channel(1);
+    let (job_sender, queue) = mpsc::channel(1);
     let transport = AsyncRwTransport::<RoleServer, _, _>::new(tokio::io::stdin(), tokio::io::stdout())
         .with_max_line_length(LINE_BYTES_MAX);
-    let service = match Box::pin(Server(jobs).serve(transport)).await {
+    let service = match Box::pin(Server(job_sender).serve(transport)).await {
         Ok(service) => service,
         Err(ServerInitializeError::ConnectionClosed(_)) => return OK,
         Err(error) => {
-            return Err(Failure::usage("cannot speak MCP on stdin and stdout")
+            return Err(Failure::usage("the MCP handshake on stdin and stdout failed")
                 .cause(error.to_string().chars().take(300).collect::<String>())
-                .next("let an MCP client start it, as in: claude mcp add stratavore -- stratavore mcp"));
+                .next("let an MCP client start this server; for example, run `claude mcp add stratavore -- stratavore mcp`"));
         }
     };
     tokio::select! {
@@ -121,13 +129,13 @@ pub(crate) async fn run(app: &App, args: McpArgs) -> Result<ExitCode> {
 
 /// Runs the queued tool calls concurrently on the current task. A call that its client cancels is dropped.
 async fn run_jobs(tools: &Tools<'_>, mut queue: mpsc::Receiver<Job>) {
-    let run_job = async |Job { call, mut answer }: Job| {
+    let run_job = async |Job { call, mut result_sender }: Job| {
         let arguments = Value::Object(call.arguments.unwrap_or_default());
         let outcome = tokio::select! {
             outcome = Box::pin(tools.call(&call.name, arguments)) => outcome,
-            () = answer.closed() => return,
+            () = result_sender.closed() => return,
         };
-        answer.send(outcome).ok();
+        result_sender.send(outcome).ok();
     };
     let mut running = FuturesUnordered::new();
     loop {

@@ -1,5 +1,7 @@
-//! Implements the tools of `stratavore mcp`, with which a coding agent starts, messages, reads and stops other sessions. A turn is one
-//! message to a session and all the work that follows from it. A checkpoint is a saved state of a session's files.
+//! Implements the tools of `stratavore mcp`, a Model Context Protocol server. A *session* is a conversation with a coding agent
+//! that the cluster runs. With these tools, one coding agent (the *caller*) starts other sessions, sends them messages, reads
+//! them and stops them. A *turn* is one message to a session and all the work that follows from it. A *checkpoint* is a snapshot
+//! of a session's files.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,8 +25,8 @@ const TEXT_BYTES_MAX: usize = 32 * 1024;
 /// The bounds of the poll interval while a tool waits for a session.
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(1);
-/// The fields of `sessions -o json` that the tools return for a session.
-const FIELDS: [&str; 13] = [
+/// The fields that the tools return for a session, a subset of the output of `stratavore sessions -o json`.
+const SESSION_FIELDS: [&str; 13] = [
     "id",
     "name",
     "project",
@@ -37,6 +39,7 @@ const FIELDS: [&str; 13] = [
     "files_changed",
     "tokens",
     "created_by",
+    // The runner (a command that the cluster runs) that started this session, if no person did.
     "parent_runner",
 ];
 
@@ -56,6 +59,7 @@ struct StartArguments {
     project: Option<String>,
     name: Option<String>,
     files: Option<Files>,
+    // Which coding agent to run.
     agent: Option<String>,
     model: Option<String>,
     token_limit: Option<u64>,
@@ -81,6 +85,7 @@ struct WaitArguments {
 #[serde(deny_unknown_fields)]
 struct ReadArguments {
     session: String,
+    // How many of the newest messages to return.
     last: Option<usize>,
     diff: Option<bool>,
 }
@@ -104,22 +109,22 @@ struct StopArguments {
 #[derive(Default)]
 struct PendingTurn {
     turn: Turn,
-    /// The blocker that was last reported to the caller. A blocker is what keeps the session from working, such as an open question.
-    /// Each blocker ends a wait early only once.
+    /// The blocker that was last reported to the caller. A blocker is what keeps the session from working, such as an open
+    /// question. A new blocker makes [`Tools::wait`] return early; a blocker that was already reported does not.
     reported_blocker: String,
 }
 
 pub(super) struct Tools<'a> {
     app: &'a App,
-    /// The project for calls that name none.
-    project: Option<String>,
+    /// The project to use if a call does not specify a project.
+    default_project: Option<String>,
     /// The pending turn of each session, keyed by session id.
     pending: RefCell<BTreeMap<String, PendingTurn>>,
 }
 
 impl<'a> Tools<'a> {
-    pub(super) fn new(app: &'a App, project: Option<String>) -> Self {
-        Self { app, project, pending: RefCell::default() }
+    pub(super) fn new(app: &'a App, default_project: Option<String>) -> Self {
+        Self { app, default_project, pending: RefCell::default() }
     }
 
     pub(super) async fn call(&self, name: &str, arguments: Value) -> Result<Value> {
@@ -139,10 +144,12 @@ impl<'a> Tools<'a> {
 
     async fn start(&self, arguments: StartArguments) -> Result<Value> {
         check_message(&arguments.prompt)?;
-        let project = arguments.project.or_else(|| self.project.clone()).ok_or_else(|| {
-            Failure::usage("cannot start a session").cause("no project is named").next("give `project`")
+        let project = arguments.project.or_else(|| self.default_project.clone()).ok_or_else(|| {
+            Failure::usage("cannot start a session")
+                .cause("no project is named")
+                .next("pass the argument `project`")
         })?;
-        let files = match arguments.files.unwrap_or(Files::Project) {
+        let files_option = match arguments.files.unwrap_or(Files::Project) {
             Files::Project => "--workspace=worktree",
             Files::Here => "--from=.",
             Files::Empty => "--workspace=scratch",
@@ -156,33 +163,37 @@ impl<'a> Tools<'a> {
         ];
         let value_options =
             value_options.into_iter().filter_map(|(option, value)| Some(format!("--{option}={}", value?)));
-        let options: Vec<_> = value_options.chain([files.into(), "--no-queue".into()]).collect();
+        // `--no-queue` makes the start fail instead of waiting for quota or a free host.
+        let options: Vec<_> = value_options.chain([files_option.into(), "--no-queue".into()]).collect();
         let started =
             Box::pin(chat::start(self.app, chat::launch_args(&project, &options)?, &arguments.prompt)).await;
         let session = started.map_err(with_tool_advice)?;
-        // The prompt begins the first turn, which comes after those of an empty session.
-        self.track_turn(&session, Turn::after(&Session::default(), &arguments.prompt));
+        // The prompt starts the session's first turn. `Session::default()` stands for the session before the prompt, with no
+        // turns.
+        self.track_turn(&session, Turn::started_by(&Session::default(), &arguments.prompt));
         Box::pin(self.wait_after_sending(session, arguments.wait_seconds.or(Some(0)))).await
     }
 
     async fn ask(&self, arguments: AskArguments) -> Result<Value> {
         check_message(&arguments.message)?;
         let (mut session, began) = (session::get(self.app, &arguments.session).await?, Instant::now());
-        // After the `stratavore-agent` process on a host restarts, it reports an idle session as `running` until it has inspected it.
+        // The state `running` does not say whether the coding agent is busy or idle, so wait for a more precise state. A session
+        // is `running` after the daemon on its host has restarted, until the daemon has inspected it. Do not wait for a session
+        // that runs a plain command instead of a coding agent, because it never gets a more precise state.
         while session.state == "running"
-            && session::kind(&session) != stratavore_adapter::Kind::Command
+            && session::coding_agent_kind(&session) != stratavore_adapter::Kind::Command
             && began.elapsed().as_secs() < arguments.wait_seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS)
         {
             tokio::time::sleep(POLL_MIN).await;
             session = session::get(self.app, &session.id).await?;
         }
         if chat::is_busy(&session) || !self.is_turn_over(&session) {
-            let cause = format!("its last turn is not over; it is {}", session.state);
+            let cause = format!("the session's last turn is not over; the session is {}", session.state);
             return Err(Failure::new(Exit::Conflict, format!("cannot ask {} now", session.name))
                 .cause(cause)
-                .next("call wait_for_session first; only a person answers its questions"));
+                .next("call wait_for_session first; only a person answers the session's questions"));
         }
-        let no_queue = true;
+        let no_queue = true; // Fail instead of waiting for quota or a free host.
         let turn = Box::pin(chat::send_message(self.app, &session, &arguments.message, no_queue))
             .await
             .map_err(with_tool_advice)?;
@@ -191,8 +202,8 @@ impl<'a> Tools<'a> {
         Box::pin(self.wait_after_sending(session, arguments.wait_seconds)).await
     }
 
-    /// Like [`Self::wait`], but reports an outage of the cluster as `done: false`. The message has been delivered, and an error would
-    /// make the caller send it again.
+    /// Like [`Self::wait`], but reports an outage of the cluster as `done: false`. The message has been delivered, and an error
+    /// would make the caller send it again.
     async fn wait_after_sending(&self, session: Session, seconds: Option<u64>) -> Result<Value> {
         let unfinished = json!({"session": session_json(&session), "done": false, "answer": null});
         match Box::pin(self.wait(session, seconds)).await {
@@ -209,19 +220,19 @@ impl<'a> Tools<'a> {
         self.pending.borrow_mut().entry(session.id.clone()).or_default().turn.is_over(session, Instant::now())
     }
 
-    /// Whether the session has a blocker that the caller has not been told about: it waits for a person, or it is parked, which means
-    /// suspended for lack of budget or capacity.
+    /// Whether the session has a blocker that the caller has not been told about, and records that blocker as reported. A session
+    /// is blocked if it is `waiting` for a person, or `parked`: suspended for lack of budget or capacity.
     fn is_newly_blocked(&self, session: &Session) -> bool {
         let is_blocked = matches!(session.state.as_str(), "waiting" | "parked");
         let blocker = if is_blocked {
-            session.state.clone() + &session::summary(session).detail
+            session.state.clone() + &session::latest_report(session).detail
         } else {
             String::new()
         };
         let mut pending = self.pending.borrow_mut();
         let reported = &mut pending.entry(session.id.clone()).or_default().reported_blocker;
-        let before = std::mem::replace(reported, blocker.clone());
-        is_blocked && before != blocker
+        let previous_blocker = std::mem::replace(reported, blocker.clone());
+        is_blocked && previous_blocker != blocker
     }
 
     /// Waits until the session's turn is over, the session is newly blocked, or the time has run out.
@@ -235,32 +246,33 @@ impl<'a> Tools<'a> {
             tokio::time::sleep((began.elapsed() / 10).clamp(POLL_MIN, POLL_MAX)).await;
             match session::get(self.app, &session.id).await {
                 Err(failure) if chat::is_transient(&failure) && began.elapsed() < max_wait => {}
-                found => session = found?,
+                result => session = result?,
             }
         }
+        // Read the stored conversation, but not the coding agent's own transcript files.
         let with_transcript_files = false;
-        let content = Box::pin(content::read(self.app, &session, with_transcript_files)).await?;
+        let content = Box::pin(content::read_current(self.app, &session, with_transcript_files)).await?;
         let pending = self.pending.borrow_mut().remove(&session.id).unwrap_or_default();
-        let answer = pending.turn.has_happened(&session).then(|| last_answer(&content.messages)).flatten();
+        // There is no answer if the coding agent never handled the message, for example because it exited first.
+        let answer = pending.turn.was_handled(&session).then(|| last_answer(&content.messages)).flatten();
         Ok(json!({"session": session_json(&session), "done": true, "answer": answer}))
     }
 
     async fn read(&self, arguments: ReadArguments) -> Result<Value> {
         let session = session::get(self.app, &arguments.session).await?;
         let with_transcript_files = false;
-        let content = Box::pin(content::read(self.app, &session, with_transcript_files)).await?;
+        let content = Box::pin(content::read_current(self.app, &session, with_transcript_files)).await?;
         let mut bytes_left = TEXT_BYTES_MAX;
-        let newest =
+        let newest_first =
             content.messages.iter().rev().take(arguments.last.unwrap_or(20).min(1000)).map_while(|message| {
                 let text = (bytes_left > 0).then(|| truncate(&message.text, bytes_left))?;
                 bytes_left = bytes_left.saturating_sub(text.len());
                 Some(json!({"turn": message.turn, "role": message.role, "text": text}))
             });
-        let mut messages: Vec<_> = newest.collect();
+        let mut messages: Vec<_> = newest_first.collect();
         messages.reverse();
-        let earlier = content.messages.len() - messages.len();
-        let mut result =
-            json!({"session": session_json(&session), "messages": messages, "earlier_messages": earlier});
+        let omitted_count = content.messages.len() - messages.len();
+        let mut result = json!({"session": session_json(&session), "messages": messages, "earlier_messages": omitted_count});
         if arguments.diff == Some(true) {
             result["diff"] = Box::pin(self.diff(&session, &content)).await?;
         }
@@ -269,18 +281,20 @@ impl<'a> Tools<'a> {
 
     /// The changes to the session's files, from its first checkpoint to its newest.
     async fn diff(&self, session: &Session, content: &Content) -> Result<Value> {
-        let from = content.checkpoint_of_turn(session, Some(0))?.checkpoint.clone();
-        let to = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
-        // A vault is a local store of checkpoints. Borrowing from a repository in the current directory saves fetching what it already has.
-        let scratch = TempVault::new()?;
-        scratch.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
-        scratch.fetch(self.app, session, &from).await?;
-        scratch.fetch(self.app, session, &to).await?;
-        let compared = scratch.run_blocking("compare the checkpoints", move |vault, _| {
+        // Turn 0 is the start of the session.
+        let first = content.checkpoint_of_turn(session, Some(0))?.checkpoint.clone();
+        let newest = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
+        // A vault is a local store of checkpoints. If the current directory is a git repository, the vault reuses its objects, so
+        // that less has to be fetched.
+        let temp = TempVault::new()?;
+        temp.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
+        temp.fetch(self.app, session, &first).await?;
+        temp.fetch(self.app, session, &newest).await?;
+        let comparison = temp.run_blocking("compare the checkpoints", move |vault, _| {
             let stat_only = false;
-            Ok((vault.diff(&from, &to, stat_only)?, vault.changes(&from, &to)?))
+            Ok((vault.diff(&first, &newest, stat_only)?, vault.changed_files(&first, &newest)?))
         });
-        let (patch, mut files) = compared.await?;
+        let (patch, mut files) = comparison.await?;
         let is_whole = patch.len() <= TEXT_BYTES_MAX;
         files.truncate(500);
         Ok(
@@ -290,15 +304,15 @@ impl<'a> Tools<'a> {
 
     async fn list(&self, arguments: ListArguments) -> Result<Value> {
         let request = ListSessionsRequest {
-            project: arguments.project.or_else(|| self.project.clone()).unwrap_or_default(),
+            project: arguments.project.or_else(|| self.default_project.clone()).unwrap_or_default(),
             states: Vec::from_iter(arguments.state),
             search: arguments.search.unwrap_or_default(),
             page_token: String::new(),
         };
-        let (all, _) = session::list(self.app, request).await?;
-        let shown: Vec<_> =
-            all.iter().take(arguments.limit.unwrap_or(50).min(500)).map(session_json).collect();
-        Ok(json!({"total": all.len(), "sessions": shown}))
+        let (matching, _) = session::list(self.app, request).await?;
+        let sessions: Vec<_> =
+            matching.iter().take(arguments.limit.unwrap_or(50).min(500)).map(session_json).collect();
+        Ok(json!({"total": matching.len(), "sessions": sessions}))
     }
 
     /// Stops a session and waits until it has ended, so that the caller can use the freed quota immediately.
@@ -306,6 +320,7 @@ impl<'a> Tools<'a> {
         let mut session = session::get(self.app, &arguments.session).await?;
         chat::stop(self.app, &session).await?;
         let began = Instant::now();
+        // `live` means that the session's coding agent is still running, or about to start.
         while (session.live || chat::is_busy(&session)) && began.elapsed().as_secs() < WAIT_SECONDS {
             tokio::time::sleep(POLL_MIN * 2).await;
             session = session::get(self.app, &session.id).await?;
@@ -317,40 +332,42 @@ impl<'a> Tools<'a> {
 
 fn parse<T: DeserializeOwned>(arguments: Value) -> Result<T> {
     serde_json::from_value(arguments).map_err(|error| {
-        Failure::usage("the arguments do not fit the tool")
+        Failure::usage("the arguments are not valid for this tool")
             .cause(truncate(&error.to_string(), 300))
-            .next("see its input schema")
+            .next("see the tool's input schema")
     })
 }
 
 fn check_message(text: &str) -> Result<()> {
     if text.trim().is_empty() || text.len() > FIRST_MESSAGE_BYTES_MAX {
         return Err(Failure::usage("cannot send this message")
-            .cause(format!("it is blank, or has over {FIRST_MESSAGE_BYTES_MAX} bytes"))
-            .next("put long text into a file, and start the session with files: here"));
+            .cause(format!("the message is blank, or is over {FIRST_MESSAGE_BYTES_MAX} bytes long"))
+            .next("put long text into a file, and start the session with `files: here`"));
     }
     Ok(())
 }
 
-/// Replaces the advice in an error, which names command-line options, with advice that the tools can follow.
+/// Replaces the advice in an error (set with `Failure::next`). The usual advice names command-line options, which the caller
+/// cannot use.
 fn with_tool_advice(failure: Failure) -> Failure {
     match failure.reason() {
         "quota_reached" | "no_capacity" => {
-            failure.next("stop a session that is done with stop_session, or try later")
+            failure.next("call stop_session for a session that is done, or try later")
         }
-        "no_host" => failure.next("ask a person: no host of the farm has this agent"),
-        _ if chat::is_transient(&failure) => failure
-            .next("it may have taken effect: check with list_sessions or read_session before you try again"),
+        "no_host" => failure.next("ask a person: no host of the cluster has this coding agent"),
+        _ if chat::is_transient(&failure) => failure.next(
+            "the call may have taken effect: check with list_sessions or read_session before you try again",
+        ),
         _ => failure,
     }
 }
 
 fn session_json(session: &Session) -> Value {
-    let mut all = view::session::to_json(session);
-    FIELDS.into_iter().map(|field| (field, all[field].take())).collect()
+    let mut all_fields = view::session::to_json(session);
+    SESSION_FIELDS.into_iter().map(|field| (field, all_fields[field].take())).collect()
 }
 
-/// The agent's last reply since the last message to it.
+/// Returns the coding agent's last reply to the newest message that it received.
 fn last_answer(messages: &[TranscriptMessage]) -> Option<String> {
     let last = messages
         .iter()

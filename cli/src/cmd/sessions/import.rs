@@ -1,6 +1,6 @@
-//! `stratavore sessions import`: turns a Claude Code or Codex conversation on this machine into a session that can be resumed on the
-//! cluster. A session's *journal* is the log of records that its host normally writes. This command writes such a journal, uploads
-//! it, and then registers the session.
+//! `stratavore sessions import`: turns a Claude Code or Codex conversation on this machine into a session that can be resumed
+//! on the cluster. A session's *journal* is the log of its conversation, and is normally written by the host that runs the
+//! session. This command writes and uploads a journal, and then registers the session with the cluster.
 
 use std::path::PathBuf;
 
@@ -14,52 +14,57 @@ use crate::app::App;
 use crate::cmd::new;
 use crate::errors::{Exit, Failure, Result};
 use crate::session::store::Store;
-use crate::session::{self, cannot, tree, variable as env_var};
+use crate::session::{self, env_variable as env_var, failed_to, tree};
 use crate::{complete, view};
 
-/// The session's name uses at most this much of the project's name, because a name has at most 63 characters.
-const PROJECT_BYTES_MAX: usize = 58;
+/// The session's name is the project's name, a hyphen and four characters of the session's id. The project's name is cut to
+/// this length, so that the whole name stays within the limit of 63 characters.
+const PROJECT_NAME_CHARS_MAX: usize = 58;
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct ImportArgs {
-    /// Id or file of a conversation of Claude Code or Codex; by default the newest of the directory.
+    /// Id or file of a Claude Code or Codex conversation; by default the newest one in the --from directory.
     #[arg(value_name = "ID|FILE")]
     conversation: Option<String>,
-    /// The project, which is created if it is missing; by default the directory's name.
+    /// The project, which is created if it is missing; by default named after the --from directory.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
     /// The directory to upload as the session's files, including uncommitted work.
     #[arg(long, value_name = "DIR", default_value = ".")]
     from: PathBuf,
-    /// Import only the conversation. The session continues in a clone of the project's directory.
+    /// Import only the conversation. The session's host clones the directory that is configured for the project instead.
     #[arg(long)]
     no_files: bool,
 }
 
 pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     let dir = if args.no_files {
-        args.from.canonicalize().map_err(cannot("find the directory"))?
+        args.from.canonicalize().map_err(failed_to("find the directory"))?
     } else {
-        tree::uploadable_directory(&args.from)?
+        tree::check_uploadable_directory(&args.from)?
     };
     let conversation = Conversation::find(args.conversation.as_deref(), &env_var, &dir).map_err(|error| {
         Failure::new(Exit::NotFound, "there is no conversation to import")
             .cause(error.to_string())
             .next("stratavore sessions import --help")
     })?;
-    let (kind, project) = (conversation.kind, args.project.map_or_else(|| new::name_of(&dir), Ok)?);
-    // Creates the project if it is missing.
+    let (kind, project) =
+        (conversation.kind, args.project.map_or_else(|| new::project_name_for_dir(&dir), Ok)?);
+    // A new project's quota must allow at least one runner (running command), for this session.
     let min_runners = 1;
-    new::ensure(app, &project, &dir, min_runners, Some(kind)).await?;
+    new::create_project_if_missing(app, &project, &dir, min_runners, Some(kind)).await?;
     let (id, at_ms) = (Uuid::new_v4().to_string(), tree::now_ms());
     let begin = Begin {
         at_ms,
         created_at_ms: at_ms,
-        name: format!("{project:.PROJECT_BYTES_MAX$}-{id:.4}"),
+        name: format!("{project:.PROJECT_NAME_CHARS_MAX$}-{id:.4}"),
         project: project.clone(),
         agent: kind.name().into(),
         command: kind.default_command(),
-        workdir: crate::read::project_for_launch(app, &project).await?.unwrap_or_default().path,
+        workdir: crate::cluster_reads::fetch_project_for_launch(app, &project)
+            .await?
+            .unwrap_or_default()
+            .path,
         tty: true,
         ..Begin::default()
     };
@@ -67,38 +72,45 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     Record::Begin(Box::new(begin)).write(&mut journal);
     let totals = Totals { at_ms, ..write_conversation(&conversation, &mut journal) };
     if !args.no_files {
-        // Uploads the directory as the session's first checkpoint, which is a snapshot of its files.
-        let mark = tree::send(app, Trees { scope: &id, project: &project }, dir, totals.turns).await?;
-        Record::Checkpoint(Box::new(mark)).write(&mut journal);
+        // A checkpoint is a snapshot of the session's files.
+        let checkpoint =
+            tree::upload_first_checkpoint(app, Trees { scope: &id, project: &project }, dir, totals.turns)
+                .await?;
+        Record::Checkpoint(Box::new(checkpoint)).write(&mut journal);
     }
-    // The journal ends as if the program had exited by itself, without being cut off within a turn.
+    // The journal ends as if the coding agent had exited by itself. `cut: false` says that it was not interrupted during a
+    // turn.
     [Record::Totals(totals), Record::End { cut: false, by_itself: true }]
         .iter()
         .for_each(|record| record.write(&mut journal));
-    // A session has a numbered journal for each start. Number 0 holds what it was given at its creation.
+    // Each start of a session gets its own numbered journal. Journal 0 holds the content with which the session was created.
     remote::put(&Store::new(app, "send the conversation"), &names::journal(&id, 0), &journal).await?;
     // So far the session exists only as stored files. Adopting it registers it in the cluster.
     let session = session::get_or_adopt(app, &id).await?;
-    let next = format!("next: stratavore resume {}", session.name);
+    let next_step = format!("next: stratavore resume {}", session.name);
     view::session::print(app.output(), &[session])?;
-    view::print_message(&next);
+    view::print_message(&next_step);
     Ok(())
 }
 
-/// Appends the conversation's transcript lines, messages and turn ends to the journal, and returns its totals.
+/// Appends the conversation to the journal: the raw transcript lines, the messages in them, and a record for the end of each
+/// turn. A turn is one prompt and the coding agent's work on it. Returns the conversation's totals.
 fn write_conversation(conversation: &Conversation, journal: &mut Vec<u8>) -> Totals {
+    // `conversation.files` are the coding agent's transcript files. `reader` parses their lines and keeps a running summary.
     let (mut reader, mut turns) = (Reader::new(conversation.kind), 0);
     for (file, bytes) in &conversation.files {
-        let is_broken = |line: &[u8]| {
+        let is_invalid_json = |line: &[u8]| {
             !line.trim_ascii().is_empty() && serde_json::from_slice::<serde::de::IgnoredAny>(line).is_err()
         };
-        if let Some(at) = bytes.split(|byte| *byte == b'\n').position(is_broken) {
+        if let Some(line_index) = bytes.split(|byte| *byte == b'\n').position(is_invalid_json) {
             view::print_message(&crate::filter::one_line(&format!(
-                "line {} of {file} is not valid JSON; the agent skips such lines",
-                at + 1
+                "line {} of {file} is not valid JSON; the coding agent skips such lines",
+                line_index + 1
             )));
         }
         for text in String::from_utf8_lossy(bytes).lines() {
+            // `end` is normally the offset just after this line in the transcript file on the session's host. It is 0 here,
+            // because an imported session has no host yet.
             Record::Line { file: file.clone(), end: 0, text: text.into() }.write(journal);
             reader
                 .read(file, text.as_bytes())
@@ -114,7 +126,7 @@ fn write_conversation(conversation: &Conversation, journal: &mut Vec<u8>) -> Tot
         title, last_sentence, input_tokens, output_tokens, cache_tokens, ..
     } = reader.summary();
     Totals {
-        // The agent program's own id for the conversation.
+        // The coding agent's own id for the conversation.
         own_id: conversation.own_id.clone(),
         title,
         turns,

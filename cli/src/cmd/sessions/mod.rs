@@ -1,5 +1,6 @@
-//! `stratavore sessions`: lists, shows, compares, exports, imports and deletes sessions. These commands also work for a resting session,
-//! which is one without a runner.
+//! `stratavore sessions`: lists, shows, exports, imports and deletes sessions, and shows their changes to files. A session is one
+//! conversation with a coding agent, together with its files. These commands also work for a *resting* session, whose coding
+//! agent is not running.
 
 mod diff;
 mod export;
@@ -35,17 +36,19 @@ struct Filter {
     /// Only the sessions of this project.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
-    /// Only these: pending, starting, running, working, waiting, idle, throttled, parked, lost, failed, storing, resting, found.
+    /// Only sessions in these states: pending, starting, running, working, waiting, idle, throttled (by a rate limit), parked
+    /// (held up by a budget, a higher priority or low memory), lost, failed, storing (being saved), resting (not running), found
+    /// (known only from stored files).
     #[arg(long, value_name = "STATE", value_delimiter = ',')]
     state: Vec<String>,
-    /// Only those with a message that has all these words.
+    /// Only sessions with a message that contains all these words.
     #[arg(long, value_name = "WORDS", num_args = 1..)]
     search: Vec<String>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Show sessions.
+    /// List sessions.
     #[command(after_help = "Example:\n  stratavore sessions list --state resting -o wide")]
     List(Filter),
     /// Show the details of one session.
@@ -63,26 +66,26 @@ enum Action {
         stratavore sessions diff web-1 --stat\n  \
         stratavore sessions diff web-1 2   # only turn 2")]
     Diff(diff::DiffArgs),
-    /// Print a session's transcript as the agent wrote it, or write the whole session to a directory.
+    /// Print a session's transcript as the coding agent wrote it, or write the whole session to a directory.
     #[command(after_help = "Example:\n  stratavore sessions export web-1 exported")]
     Export(export::ExportArgs),
-    /// Create a session from a conversation that was begun on this machine.
+    /// Create a session from a coding-agent conversation that was begun on this machine.
     #[command(after_help = "Example:\n  stratavore sessions import --project web")]
     Import(import::ImportArgs),
-    /// Remove resting sessions from nodes, hosts, index and archive.
+    /// Delete sessions from the nodes, the hosts, the search index and the S3 archive. They must not be running.
     #[command(after_help = "Example:\n  stratavore sessions delete web-1 web-2")]
     Delete {
         #[arg(value_name = "SESSION", required = true, add = complete::sessions())]
         sessions: Vec<String>,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(short, long)]
         yes: bool,
     },
 }
 
 pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
-    let show_flag = args.show.map(|session| Action::Show { session, transcript: false });
-    match args.action.or(show_flag).unwrap_or(Action::List(args.filter)) {
+    let action_from_show_flag = args.show.map(|session| Action::Show { session, transcript: false });
+    match args.action.or(action_from_show_flag).unwrap_or(Action::List(args.filter)) {
         Action::List(filter) => list(app, filter).await?,
         Action::Show { session, transcript } => show(app, &session, transcript).await?,
         Action::Diff(args) => diff::run(app, args).await?,
@@ -101,11 +104,14 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
         search: filter.search.join(" "),
         page_token: String::new(),
     };
-    let (sessions, more) = session::list(app, request).await?;
+    let (sessions, omitted_count) = session::list(app, request).await?;
     view::session::print(app.output(), &sessions)?;
-    // `more` counts the omitted sessions in the state `found`. These exist only as stored files, for example after an import.
-    if more > 0 {
-        view::print_message(&format!("the store has {more} more: stratavore sessions --state found"));
+    // Sessions in the state `found` are omitted unless the user asks for them. They exist only as stored files, for example after
+    // an import.
+    if omitted_count > 0 {
+        view::print_message(&format!(
+            "{omitted_count} more sessions exist only as stored files; run `stratavore sessions --state found` to list them"
+        ));
     }
     Ok(())
 }
@@ -116,20 +122,21 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
     let mut text = view::session::details_text(&session);
     if with_transcript {
         let with_files = false;
-        let messages = content::read(app, &session, with_files).await?.messages;
-        // Late messages were written by a disconnected host after the session had already continued on another host.
-        let late: Vec<_> =
+        let messages = content::read_current(app, &session, with_files).await?.messages;
+        // When a session's host is disconnected, the session can continue on another host. Messages that the old host still wrote
+        // after that are called *late*.
+        let late_messages: Vec<_> =
             content::read_late(app, &session).await?.into_iter().flat_map(|late| late.messages).collect();
         let with_turn_headings = true;
-        text += &view::session::transcript(&messages, with_turn_headings);
-        if !late.is_empty() {
-            text += "\nlate: written by a host that was cut off, and not part of the conversation\n";
+        text += &view::session::format_transcript(&messages, with_turn_headings);
+        if !late_messages.is_empty() {
+            text += "\nlate: these messages were written by a disconnected host, and are not part of the conversation\n";
             let with_turn_headings = false;
-            text += &view::session::transcript(&late, with_turn_headings);
+            text += &view::session::format_transcript(&late_messages, with_turn_headings);
         }
         session_json["transcript"] = json!(messages);
         session_json["late"] =
-            late.iter().map(|message| json!({"role": message.role, "text": message.text})).collect();
+            late_messages.iter().map(|message| json!({"role": message.role, "text": message.text})).collect();
     }
     match app.output() {
         Output::Table => view::print(&text),
@@ -140,14 +147,16 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
 async fn delete(app: &App, names: &[String], yes: bool) -> Result<()> {
     let mut deleted = Vec::new();
     for name in names {
-        // A session that exists only as stored files is first registered with the cluster (adopted).
+        // If the session exists only as stored files, `get_or_adopt` first registers it with the cluster.
         let session = session::get_or_adopt(app, name).await?;
-        let summary = session::summary(&session);
+        // The most recently reported summary of the session's work.
+        let summary = session::latest_report(&session);
         let question = format!(
             "Delete {} for good, with {} turns and {} changed files? [y/N] ",
             session.name, summary.turns, summary.files_changed
         );
-        // The cluster refuses to delete a live session, so there is nothing to confirm.
+        // The cluster refuses to delete a live session (one that is running or about to run), so there is nothing to confirm for
+        // it.
         confirm_or_abort(app, yes || session.live, &question)?;
         let call = async |channel, request_id| {
             client::sessions(channel)

@@ -1,5 +1,9 @@
-//! The dialogs that the `top` dashboard opens over its list: a text pager, an agent's question, the confirmation of a kill, and the
-//! choice of a host for a move. A dialog stays bound to the item that it was opened for, even if the list changes.
+//! The dialogs that the `top` dashboard opens over its list: a text pager, a coding agent's question, the confirmation of a kill,
+//! the form that starts a session, and the choice of a host to move a session to. A dialog stays bound to the list entry that it
+//! was opened for, even if the list changes.
+//!
+//! The list shows *sessions*, which are conversations of coding agents. An `Effect` is an action, such as an API call, that a
+//! dialog asks the dashboard's event loop to carry out.
 
 use std::rc::Rc;
 
@@ -11,33 +15,35 @@ use super::message::Effect;
 use super::text::wrap;
 use crate::term::visible::escape_invisible;
 
-/// When the text of a pager that follows a log exceeds this size, the older half is dropped.
+/// When the text of a pager that follows a log exceeds this size, the oldest text is dropped until half of this size is left.
 const PAGER_BYTES_MAX: usize = 256 * 1024;
 
-/// A question ignores answer keys until it has been on the screen for this long, because earlier keys were typed for something else.
+/// A question dialog accepts no answer until it has been on the screen for this long. Keys that arrive earlier were meant for
+/// something else.
 const INPUT_DELAY_MS: i64 = 400;
 
-/// The maximum size of a filter or of a free-text answer.
+/// The maximum size of the text that filters the list, or of a free-text answer.
 pub(super) const FIELD_BYTES_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(super) enum Dialog {
     Pager {
-        /// Identifies this pager, so that text which arrives late for an earlier one can be dropped.
+        /// Identifies this pager, so that text which arrives late for an earlier pager can be dropped.
         number: u64,
         title: String,
         text: Pager,
     },
     Question(Box<QuestionDialog>),
-    /// Asks whether to kill the runner of this list entry.
+    /// Asks whether to kill the runner (the running program) of this list entry.
     Kill(Rc<Entry>),
     /// The form that starts a session. The dashboard's `State` holds the form's values and handles its keys.
     Launch,
+    /// Asks which host to move the session of `entry` to.
     Move {
         entry: Rc<Entry>,
         hosts: Vec<Rc<Host>>,
         /// The index of the selected host.
-        at: usize,
+        selected: usize,
     },
 }
 
@@ -61,17 +67,17 @@ impl Dialog {
                 }));
             }
             (Self::Kill(_), _) | (_, Key::Esc | Key::Char('q')) => return KeyResult::Close(None),
-            (Self::Move { entry, hosts, at }, Key::Enter | Key::Char('!')) => {
-                // Enter lets the agent finish its current turn before the move; `!` moves the session at once.
-                let (session, now) = (entry.session.clone(), *key != Key::Enter);
-                return KeyResult::Close(hosts.get(*at).map(|host| Effect::Move {
+            (Self::Move { entry, hosts, selected }, Key::Enter | Key::Char('!')) => {
+                // Enter lets the coding agent finish its work on the current message first; `!` moves the session at once.
+                let (session, immediately) = (entry.session.clone(), *key != Key::Enter);
+                return KeyResult::Close(hosts.get(*selected).map(|host| Effect::Move {
                     session,
                     host: host.name.clone(),
-                    now,
+                    now: immediately,
                 }));
             }
-            (Self::Move { hosts, at, .. }, _) => {
-                *at = index_after_key(*at, key, page, hosts.len()).unwrap_or(*at)
+            (Self::Move { hosts, selected, .. }, _) => {
+                *selected = index_after_key(*selected, key, page, hosts.len()).unwrap_or(*selected)
             }
             (Self::Pager { text, .. }, _) => text.scroll(key, page),
         }
@@ -79,22 +85,22 @@ impl Dialog {
     }
 }
 
-/// Returns the index that a movement key leads to from `at`, in a list of `count` items. Returns `None` for any other key.
-pub(super) fn index_after_key(at: usize, key: &Key, page: usize, count: usize) -> Option<usize> {
-    let to = match key {
-        Key::Up | Key::Char('k') => at.saturating_sub(1),
-        Key::Down | Key::Char('j') => at + 1,
-        Key::PageUp => at.saturating_sub(page),
-        Key::PageDown | Key::Char(' ') => at + page,
+/// Returns the new index after a movement key, such as Up or End, in a list of `count` items. Returns `None` for any other key.
+pub(super) fn index_after_key(current: usize, key: &Key, page: usize, count: usize) -> Option<usize> {
+    let target = match key {
+        Key::Up | Key::Char('k') => current.saturating_sub(1),
+        Key::Down | Key::Char('j') => current + 1,
+        Key::PageUp => current.saturating_sub(page),
+        Key::PageDown | Key::Char(' ') => current + page,
         Key::Home | Key::Char('g') => 0,
         Key::End | Key::Char('G') => count,
         _ => return None,
     };
-    Some(to.min(count.saturating_sub(1)))
+    Some(target.min(count.saturating_sub(1)))
 }
 
 /// Applies a key to a text field. Returns false, and leaves the field unchanged, if the text would exceed `bytes_max`.
-pub(super) fn edit(field: &mut String, key: &Key, bytes_max: usize) -> bool {
+pub(super) fn edit_field(field: &mut String, key: &Key, bytes_max: usize) -> bool {
     let typed = match key {
         Key::Char(letter) => letter.to_string(),
         Key::Paste(text) => text.replace("\r\n", "\n").replace('\r', "\n"),
@@ -126,7 +132,7 @@ pub(super) struct Pager {
     height: usize,
     /// The index of the first visible row.
     top: usize,
-    /// The pager scrolls along as text is appended.
+    /// Whether the pager scrolls along as text is appended.
     follows: bool,
 }
 
@@ -149,7 +155,7 @@ impl Pager {
     }
 
     /// Sets the size of the pager, and returns the visible rows.
-    pub(super) fn fit(&mut self, width: usize, height: usize) -> &[String] {
+    pub(super) fn lay_out(&mut self, width: usize, height: usize) -> &[String] {
         if self.width != width {
             self.rows = wrap(&self.text, width);
         }
@@ -167,7 +173,7 @@ impl Pager {
     }
 
     /// Says which lines are visible; empty if all are.
-    pub(super) fn position(&self) -> String {
+    pub(super) fn position_label(&self) -> String {
         if self.top_max() == 0 {
             return String::new();
         }
@@ -184,29 +190,29 @@ impl Pager {
 /// The state of a question dialog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The full text is being fetched.
+    /// The question's full text is being fetched. The dashboard's list might hold only the beginning of that text.
     Loading,
-    /// The full text has arrived, but has not been drawn yet.
+    /// The full text has arrived, but has not been drawn yet. The drawing code changes this phase to `Shown`.
     Loaded,
     /// The question has been on the screen since this time.
     Shown { since_ms: i64 },
     /// The answer is on its way to the cluster.
     Sending,
-    /// The question no longer accepts an answer. The dialog stays open, because otherwise keys that were meant for it would act on the
-    /// list.
-    Gone,
+    /// The question no longer accepts an answer. The dialog stays on the screen, because otherwise keys that were meant for it
+    /// would act on the list.
+    Closed,
 }
 
-/// The dialog in which the user answers an agent's question.
+/// The dialog in which the user answers a coding agent's question.
 #[derive(Debug)]
 pub(super) struct QuestionDialog {
     pub(super) question: Rc<Question>,
     pub(super) text: Pager,
     pub(super) phase: Phase,
     /// The index of the selected choice.
-    pub(super) chosen: Option<usize>,
+    pub(super) selected_choice: Option<usize>,
     /// A free-text answer, while one is being typed.
-    pub(super) typed: Option<String>,
+    pub(super) typed_answer: Option<String>,
     /// An error or warning to show in the dialog; empty if there is none.
     pub(super) problem: String,
 }
@@ -214,9 +220,18 @@ pub(super) struct QuestionDialog {
 impl QuestionDialog {
     pub(super) fn new(question: Rc<Question>) -> Self {
         let text = Pager::new(&escape_invisible(&question.text), false);
-        Self { question, text, phase: Phase::Loading, chosen: None, typed: None, problem: String::new() }
+        Self {
+            question,
+            text,
+            phase: Phase::Loading,
+            selected_choice: None,
+            typed_answer: None,
+            problem: String::new(),
+        }
     }
 
+    /// Shows the fetched full text of the question. If the fetch failed, the text from the list stays, with a warning if it is
+    /// incomplete.
     pub(super) fn set_full_text(&mut self, response: Result<Box<GetQuestionResponse>, String>) {
         if self.phase != Phase::Loading {
             return;
@@ -230,19 +245,19 @@ impl QuestionDialog {
             Err(problem) => problem,
         };
         if self.question.truncated {
-            self.problem = format!("This is only the beginning of it: {problem}");
+            self.problem = format!("This is only the beginning of the question: {problem}");
         }
     }
 
-    /// Whether the dialog accepts answer keys.
+    /// Whether the dialog accepts keys that choose, type or send an answer.
     pub(super) fn is_ready(&self, now_ms: i64) -> bool {
         matches!(self.phase, Phase::Shown { since_ms } if (now_ms - since_ms).abs() >= INPUT_DELAY_MS)
     }
 
     fn handle_key(&mut self, key: &Key, page: usize, now_ms: i64) -> KeyResult {
-        let (is_ready, choices) = (self.is_ready(now_ms), self.question.choices.len());
-        match (&mut self.typed, key) {
-            (Some(_), Key::Esc) if is_ready => self.typed = None,
+        let (is_ready, choice_count) = (self.is_ready(now_ms), self.question.choices.len());
+        match (&mut self.typed_answer, key) {
+            (Some(_), Key::Esc) if is_ready => self.typed_answer = None,
             // Only Esc closes the dialog. If a letter did, the rest of a sentence that is being typed would act on the list.
             (_, Key::Esc) => return KeyResult::Close(None),
             (Some(typed), Key::Enter) if is_ready && !typed.trim().is_empty() => {
@@ -250,22 +265,25 @@ impl QuestionDialog {
                 return self.send(String::new(), text);
             }
             (Some(typed), Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl(_)) => {
-                edit(typed, key, FIELD_BYTES_MAX);
+                edit_field(typed, key, FIELD_BYTES_MAX);
             }
             (None, Key::Char('t')) if is_ready && self.question.takes_text => {
-                (self.typed, self.chosen) = (Some(String::new()), None);
+                (self.typed_answer, self.selected_choice) = (Some(String::new()), None);
             }
             (None, Key::Char(digit @ '1'..='9')) if is_ready => {
-                self.chosen = Some(*digit as usize - '1' as usize).filter(|at| *at < choices);
+                self.selected_choice = Some(*digit as usize - '1' as usize).filter(|at| *at < choice_count);
             }
-            (None, Key::Tab | Key::Right) if is_ready && choices > 0 => {
-                self.chosen = Some(self.chosen.map_or(0, |at| (at + 1) % choices));
+            (None, Key::Tab | Key::Right) if is_ready && choice_count > 0 => {
+                self.selected_choice = Some(self.selected_choice.map_or(0, |at| (at + 1) % choice_count));
             }
-            (None, Key::BackTab | Key::Left) if is_ready && choices > 0 => {
-                self.chosen = Some((self.chosen.unwrap_or(0) + choices - 1) % choices);
+            (None, Key::BackTab | Key::Left) if is_ready && choice_count > 0 => {
+                self.selected_choice =
+                    Some((self.selected_choice.unwrap_or(0) + choice_count - 1) % choice_count);
             }
             (None, Key::Enter) if is_ready => {
-                if let Some(choice) = self.chosen.and_then(|at| self.question.choices.get(at)).cloned() {
+                if let Some(choice) =
+                    self.selected_choice.and_then(|at| self.question.choices.get(at)).cloned()
+                {
                     return self.send(choice, String::new());
                 }
             }
@@ -274,7 +292,7 @@ impl QuestionDialog {
         KeyResult::Stay(None)
     }
 
-    /// Requests that the answer is sent. Either `choice` or the free `text` is set, and the other is empty.
+    /// Returns the effect that sends the answer. Either `choice` or the free `text` is set, and the other is empty.
     fn send(&mut self, choice: String, text: String) -> KeyResult {
         self.phase = Phase::Sending;
         KeyResult::Stay(Some(Effect::Answer { id: self.question.id.clone(), choice, text }))

@@ -1,8 +1,9 @@
-//! Fetches the data of the `top` dashboard and keeps it current. Runners and the questions that sessions ask arrive as streams.
+//! Fetches the data of the `top` dashboard and keeps it current. A *runner* is one command that the cluster runs, and a *session*
+//! is one conversation of a coding agent. The runners arrive as a stream, and so do the questions that coding agents ask people.
 //! Everything else is polled.
 //!
-//! A quiet stream looks the same as a stream from a node that has lost contact with the cluster. So the cluster status is polled over the
-//! same connection: each status that reports a quorum proves that the streams are up to date.
+//! A stream is silent both when nothing changes and when its node has lost contact with the cluster. To tell these cases apart,
+//! the cluster status is polled over the same connection. A status that reports a quorum proves that the streams are up to date.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -30,7 +31,7 @@ use crate::session;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
 
 /// If a node does not respond within this time, the feed tries another node.
-const TIMEOUT: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The interval for data that is polled. Slow queries are repeated less often: see [`sleep_until_next_poll`].
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -38,11 +39,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The audit tab lists this many of the newest entries.
 const AUDIT_ENTRIES: u32 = 500;
 
-/// A node returns a short page when its search takes long. One poll of the audit log asks for at most this many pages.
+/// One poll of the audit log asks for at most this many pages. It can need several, because a node returns fewer entries than
+/// requested when finding them takes too long.
 const AUDIT_PAGES_MAX: usize = 5;
 
-/// The session states to list. `found` is left out: such sessions exist only as files in the session store, which every poll would have
-/// to search.
+/// The session states to list. The state `found` is left out. The cluster has no record of a session in that state, only files on
+/// the nodes' disks, and every poll would have to search those files.
 const SESSION_STATES: &str =
     "pending starting running working waiting idle throttled parked lost failed storing resting";
 
@@ -59,20 +61,21 @@ pub(super) struct Feed<'a> {
 }
 
 impl Feed<'_> {
-    /// Sends updates to the dashboard, and reconnects through the next node after a failure. Returns only an error that no retry can fix.
+    /// Sends updates to the dashboard, and reconnects through another cluster node after a failure. Returns only when an error
+    /// occurs that no retry can fix.
     pub(super) async fn run(self) -> Result<Infallible> {
         let client = self.app.client()?;
         loop {
-            let why = match Box::pin(self.run_connection(client)).await {
+            let reason = match Box::pin(self.run_connection(client)).await {
                 AttemptError::Fatal(failure) => return Err(failure),
                 AttemptError::Refused(status) if is_permanent_refusal(&status) => {
                     return Err(Failure::from_status(&status, "watch the runners"));
                 }
                 AttemptError::Refused(status) => status.message().to_owned(),
-                AttemptError::Broken(why) | AttemptError::Unreached(why) => why,
+                AttemptError::Broken(reason) | AttemptError::Unreached(reason) => reason,
             };
             client.disconnect();
-            self.send(Message::Lost(why)).await;
+            self.send(Message::ConnectionLost(reason)).await;
             sleep(RECONNECT_PAUSE).await;
         }
     }
@@ -84,32 +87,34 @@ impl Feed<'_> {
 
     /// Connects to one node and runs all streams and polls over that connection. Returns how the connection failed.
     async fn run_connection(self, client: &Client) -> AttemptError {
-        // This call asks the node nothing. It only returns the channel that the client has connected.
+        // The closure sends no request. It only hands back the gRPC channel, once the client has connected to a node.
         let channel =
-            match timeout(TIMEOUT, client.attempt_once(async |channel| Ok(Response::new(channel)))).await {
+            match timeout(RESPONSE_TIMEOUT, client.attempt_once(async |channel| Ok(Response::new(channel))))
+                .await
+            {
                 Ok(Ok(channel)) => channel,
-                Ok(Err(failed)) => return failed,
+                Ok(Err(error)) => return error,
                 Err(_) => return AttemptError::Unreached("no node answers".into()),
             };
-        let all_feeds = async {
+        let streams_and_polls = async {
             self.fetch_status(&channel).await?;
-            self.send(Message::RunnersBegin).await;
+            self.send(Message::RunnerStreamOpened).await;
             tokio::select! {
                 ended = self.poll_status(&channel) => ended,
                 ended = self.watch_runners(&channel) => ended,
-                ended = self.unless_refused(Tab::Inbox, self.watch_questions(&channel)) => ended,
-                ended = self.unless_refused(Tab::Budgets, self.poll_budgets(&channel)) => ended,
+                ended = self.fill_tab(Tab::Inbox, self.watch_questions(&channel)) => ended,
+                ended = self.fill_tab(Tab::Budgets, self.poll_budgets(&channel)) => ended,
                 ended = Box::pin(self.poll_sessions()) => ended,
             }
         };
-        let Err(status) = Box::pin(all_feeds).await;
+        let Err(status) = Box::pin(streams_and_polls).await;
         client.classify_error(status)
     }
 
     /// Passes the cluster's status to the dashboard. Fails if the node has no quorum, so that the feed moves on to another node.
     async fn fetch_status(self, channel: &Channel) -> std::result::Result<(), Status> {
         let mut cluster = client::cluster(channel.clone());
-        let answer = timeout(TIMEOUT, cluster.get_status(GetStatusRequest::default())).await;
+        let answer = timeout(RESPONSE_TIMEOUT, cluster.get_status(GetStatusRequest::default())).await;
         let status = answer.map_err(|_| Status::deadline_exceeded("the node does not answer"))??.into_inner();
         let (quorum, node) = (status.quorum, status.answered_by);
         self.send(Message::Status(Box::new(status))).await;
@@ -150,7 +155,7 @@ impl Feed<'_> {
         }
     }
 
-    /// Polls the sessions. The role `viewer` may not list them; such a user sees only the runners.
+    /// Polls the sessions. A user with the role `viewer` is not allowed to list them, and sees only the runners.
     async fn poll_sessions(self) -> UntilFailure {
         let states = SESSION_STATES.split(' ').map(str::to_owned).collect();
         let request = ListSessionsRequest { project: self.project.into(), states, ..Default::default() };
@@ -158,9 +163,9 @@ impl Feed<'_> {
             let began = Instant::now();
             match session::list(self.app, request.clone()).await {
                 Ok((sessions, _)) => {
-                    self.send(Message::Sessions(sessions.iter().map(Entry::of_session).collect())).await
+                    self.send(Message::Sessions(sessions.iter().map(Entry::from_session).collect())).await
                 }
-                Err(failure) if failure.exit() == Exit::Permission => {
+                Err(failure) if failure.exit_status() == Exit::Permission => {
                     self.send(Message::Sessions(Vec::new())).await;
                     return pending().await;
                 }
@@ -171,7 +176,8 @@ impl Feed<'_> {
         }
     }
 
-    /// Polls the data that only `tab` needs. These queries can be expensive, so the caller runs this only while that tab is shown.
+    /// Polls the data that only `tab` needs. These queries can be expensive, so the caller runs this only while that tab is
+    /// shown.
     pub(super) async fn poll_for_tab(self, tab: Tab) {
         loop {
             let began = Instant::now();
@@ -200,7 +206,7 @@ impl Feed<'_> {
         Ok(self.app.client()?.read("read the bill", call).await?.lines)
     }
 
-    /// Returns the newest audit entries, oldest first, and the node's remark about them.
+    /// Returns the newest audit entries, oldest first, and the node's warning for the user if some might be missing.
     async fn fetch_audit(self) -> Result<(Vec<AuditEntry>, String)> {
         let (project, page_size) = (self.project.into(), AUDIT_ENTRIES);
         // `last` asks for the newest page. The loop then pages backwards.
@@ -219,26 +225,28 @@ impl Feed<'_> {
         Ok((entries, note))
     }
 
-    /// Runs `feed`, which fills `tab`. If the cluster refuses it permanently, this empties the tab and shows the reason there,
-    /// while the other feeds continue.
-    async fn unless_refused(self, tab: Tab, feed: impl Future<Output = UntilFailure>) -> UntilFailure {
-        let Err(status) = feed.await;
+    /// Runs `updates`, the stream or poll that fills `tab`. If the cluster permanently refuses the request, this function empties
+    /// the tab, shows the reason there, and never returns, so that the other streams and polls continue.
+    async fn fill_tab(self, tab: Tab, updates: impl Future<Output = UntilFailure>) -> UntilFailure {
+        let Err(status) = updates.await;
         if !is_permanent_refusal(&status) {
             return Err(status);
         }
+        // The inbox is the tab that lists the questions.
         self.send(if tab == Tab::Inbox {
             Message::Questions(Vec::new())
         } else {
             Message::Budgets(Vec::new())
         })
         .await;
-        let why = Failure::from_status(&status, &format!("show the {}", tab.title())).render_one_line();
-        self.send(Message::Refused(tab, why)).await;
+        let reason = Failure::from_status(&status, &format!("show the {}", tab.title())).render_one_line();
+        self.send(Message::Refused(tab, reason)).await;
         pending().await
     }
 }
 
-/// Sleeps ten times as long as the last query took, but at least the poll interval and at most a minute, to limit the load on the node.
+/// Sleeps ten times as long as the last query took, but at least the poll interval and at most a minute, to limit the load on the
+/// node.
 async fn sleep_until_next_poll(began: Instant) {
     sleep(POLL_INTERVAL.max(began.elapsed() * 10).min(Duration::from_secs(60))).await;
 }
@@ -249,7 +257,7 @@ fn stream_ended() -> Status {
 
 /// Whether this is a refusal that a retry or another node would only repeat.
 pub(super) fn is_permanent_refusal(status: &Status) -> bool {
-    client::is_reply(status)
+    client::is_from_node(status)
         && matches!(
             status.code(),
             Code::PermissionDenied

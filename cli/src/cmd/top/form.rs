@@ -1,22 +1,27 @@
-//! The form in which a user of `top` starts a session. This file holds its values and handles its keys; `draw` shows it, and `jobs`
-//! sends the launch request.
+//! The form in which a user of the `stratavore top` dashboard starts a *session*: one conversation of a coding agent, such as
+//! Claude Code. This file holds the form's values and handles key presses. The module `draw` shows the form, and the module
+//! `jobs` sends the launch request.
 //!
-//! Only Enter on the Start button launches, and Enter never moves the focus to that button, so keys that were typed ahead start nothing.
+//! The form's *program* is a [`Kind`]: either a coding agent, or `Kind::Command` for a plain shell command.
+//!
+//! A session is launched only by pressing Enter on the Start button, and Enter never moves the focus to that button. Keys that
+//! the user typed before the form appeared therefore cannot start a session by accident.
 
 use std::rc::Rc;
 
-use stratavore_adapter::{Kind, recognise};
+use stratavore_adapter::{Kind, recognise_kind};
 use stratavore_proto::v1::{Host, LaunchRunnersRequest, Project};
 
-use super::dialog::{KeyResult, edit};
+use super::dialog::{KeyResult, edit_field};
 use super::keys::Key;
-use super::message::{Effect, Launch, LaunchFailure};
+use super::message::{Effect, LaunchFailure, LaunchValues};
 use crate::cmd::chat::FIRST_MESSAGE_BYTES_MAX;
 use crate::cmd::session_args::Workspace;
-use crate::program::quoted;
+use crate::suggested_commands::shell_quote;
 
-/// The choices for where the session's files come from.
-/// `None` lets the cluster choose: the project's directory, or a clone of it if another session works there.
+/// The choices for where the session's files come from. `Worktree` is a clone of the project, and `Scratch` is an empty
+/// directory. `None` lets the cluster choose: it uses the project's directory, or a clone if another session works in that
+/// directory.
 const WORKSPACES: [Option<Workspace>; 3] = [None, Some(Workspace::Worktree), Some(Workspace::Scratch)];
 
 /// The rows of the form, from top to bottom.
@@ -36,12 +41,13 @@ pub(super) enum Phase {
     #[default]
     Editing,
     Sending,
-    /// The cluster has not confirmed this request, so the session may or may not exist. The values are locked, and Enter sends the
-    /// same request again: its request id makes the cluster launch at most once.
+    /// The cluster has not confirmed this request, so it is unknown whether the session exists. The form cannot be edited, and
+    /// Enter sends the same request again. The request keeps its id, so the cluster launches at most one session.
     Unconfirmed(Box<LaunchRunnersRequest>),
 }
 
-/// The form keeps its values while it is closed, so Esc loses no text, and a user who reopens it sees a launch that is in progress.
+/// The state of the form. It is kept while the form is closed, so Esc loses no text, and a user who reopens the form sees a
+/// launch that is still in progress.
 #[derive(Debug, Default)]
 pub(super) struct Form {
     pub(super) focus: Field,
@@ -49,28 +55,28 @@ pub(super) struct Form {
     pub(super) message: String,
     /// The error that is shown below the fields; empty if there is none.
     pub(super) problem: String,
-    /// Set by `draw`. Enter launches only after the user could see that the Start button has the focus.
+    /// Whether `draw` has shown the Start button with the focus on it. Enter launches a session only after that.
     pub(super) is_start_drawn: bool,
     projects: Vec<Project>,
     /// The name of the selected project.
     project_name: String,
-    /// The agent programs that some host has installed.
+    /// The coding agents that some host has installed.
     installed: Vec<Kind>,
-    // The user's own choices. While one is `None`, the form uses the default for the project.
+    // The next three fields are the user's own choices. For each field that is `None`, the form uses the project's default.
     chosen_program: Option<Kind>,
     typed_command: Option<String>,
     workspace_index: Option<usize>,
 }
 
 impl Form {
-    /// Prepares the form for being shown. A form that the user has not changed begins with `suggested_project`.
+    /// Prepares the form to be shown. Selects `suggested_project`, unless the user has already typed a message or a command.
     pub(super) fn open(&mut self, suggested_project: Option<&str>, hosts: &[Rc<Host>]) {
         let is_installed = |kind: &Kind| {
             let Some(program) = kind.default_command().into_iter().next() else { return true };
-            // A host reports a program as the feature `program:NAME`, which a version may follow.
+            // A host lists each installed program in its features as `program:NAME`, optionally followed by a version.
             let mut features = hosts.iter().flat_map(|host| &host.features);
-            let wanted = format!("program:{program}");
-            features.any(|feature| feature.split(['=', '@', ' ']).next() == Some(wanted.as_str()))
+            let program_feature = format!("program:{program}");
+            features.any(|feature| feature.split(['=', '@', ' ']).next() == Some(program_feature.as_str()))
         };
         if !matches!(self.phase, Phase::Editing) {
             return;
@@ -80,7 +86,8 @@ impl Form {
         if let Some(project) = suggested_project.filter(|_| is_unchanged) {
             project.clone_into(&mut self.project_name);
         }
-        // Which fields exist depends on the project, so `set_projects` corrects the focus if it has to.
+        // The Message field is hidden if the project's program is a plain command. In that case, `set_projects` moves the focus
+        // once the list of projects has arrived.
         (self.focus, self.is_start_drawn) = (Field::Message, false);
     }
 
@@ -97,7 +104,7 @@ impl Form {
             self.is_start_drawn = false;
         }
         if self.projects.is_empty() {
-            self.problem = "There is no project. stratavore new NAME creates one.".into();
+            self.problem = "There is no project. Run `stratavore new NAME` to create one.".into();
         }
         self.set_focus(self.focus);
     }
@@ -106,11 +113,11 @@ impl Form {
         self.projects.iter().find(|project| project.name == self.project_name)
     }
 
-    /// The program that the project is configured to run, if it has one.
+    /// The program that the selected project is configured to run, if any.
     fn project_program(&self) -> Option<Kind> {
         let project = self.project()?;
         Kind::parse(&project.agent)
-            .or_else(|| (!project.command.is_empty()).then(|| recognise(&project.command)))
+            .or_else(|| (!project.command.is_empty()).then(|| recognise_kind(&project.command)))
     }
 
     pub(super) fn program(&self) -> Kind {
@@ -135,25 +142,28 @@ impl Form {
             }
             _ => self.program().default_command(),
         };
-        words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
+        words.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ")
     }
 
     pub(super) fn workspace(&self) -> Option<Workspace> {
         match self.workspace_index {
             Some(index) => WORKSPACES[index],
-            // The cluster never stores a home directory, so a session there would have no changes to show.
-            None => self.project().filter(|project| is_home(&project.path)).map(|_| Workspace::Scratch),
+            // If the project's path is a home directory, the default is an empty directory. The cluster shows a session's changes
+            // by saving copies of its files, but it never copies a home directory.
+            None => {
+                self.project().filter(|project| is_home_or_root(&project.path)).map(|_| Workspace::Scratch)
+            }
         }
     }
 
-    /// The fields that are shown. A plain command takes no first message.
+    /// The fields that are shown. Message holds the first message for the coding agent, so it is hidden for a plain command.
     pub(super) fn fields(&self) -> Vec<Field> {
         let all =
             [Field::Project, Field::Program, Field::Command, Field::Workspace, Field::Message, Field::Start];
         all.into_iter().filter(|field| *field != Field::Message || self.program() != Kind::Command).collect()
     }
 
-    /// Focuses `field`, or the command if `field` is not shown.
+    /// Focuses `field`, or the Command field if `field` is not shown.
     fn set_focus(&mut self, field: Field) {
         let field = if self.fields().contains(&field) { field } else { Field::Command };
         self.is_start_drawn &= field == self.focus;
@@ -181,61 +191,62 @@ impl Form {
         KeyResult::Stay(None)
     }
 
-    /// Handles a key that moves the focus or changes a field. The free function `edit` changes a text, and returns whether it fits.
+    /// Handles a key that moves the focus or changes a field.
     fn handle_editing_key(&mut self, key: &Key) {
         let fields = self.fields();
-        let at = fields.iter().position(|field| *field == self.focus).unwrap_or(0);
-        let next = fields[(at + 1).min(fields.len() - 1)];
+        let focus_index = fields.iter().position(|field| *field == self.focus).unwrap_or(0);
+        let next = fields[(focus_index + 1).min(fields.len() - 1)];
+        // `edit_field` applies a key to a text. It returns false if the text would become too long.
         let fits = match (self.focus, key) {
             (_, Key::Tab | Key::Down) => return self.set_focus(next),
-            (_, Key::BackTab | Key::Up) => return self.set_focus(fields[at.saturating_sub(1)]),
+            (_, Key::BackTab | Key::Up) => return self.set_focus(fields[focus_index.saturating_sub(1)]),
             (Field::Message, Key::Enter) => {
-                edit(&mut self.message, &Key::Char('\n'), FIRST_MESSAGE_BYTES_MAX)
+                edit_field(&mut self.message, &Key::Char('\n'), FIRST_MESSAGE_BYTES_MAX)
             }
-            (Field::Message, _) => edit(&mut self.message, key, FIRST_MESSAGE_BYTES_MAX),
+            (Field::Message, _) => edit_field(&mut self.message, key, FIRST_MESSAGE_BYTES_MAX),
             (_, Key::Enter) if next != Field::Start => return self.set_focus(next),
             (Field::Command, Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl('u')) => {
                 let command = self.command();
-                edit(self.typed_command.insert(command), key, FIRST_MESSAGE_BYTES_MAX)
+                edit_field(self.typed_command.insert(command), key, FIRST_MESSAGE_BYTES_MAX)
             }
-            _ => return self.choose(key),
+            _ => return self.handle_choice_key(key),
         };
         self.problem = if fits { String::new() } else { "That is too long: a field holds 16 KiB.".into() };
     }
 
     /// Handles a key in a field that offers a fixed set of values.
-    fn choose(&mut self, key: &Key) {
+    fn handle_choice_key(&mut self, key: &Key) {
         // The index of the neighbouring value in the key's direction, wrapping around.
-        let step = |at: Option<usize>, count: usize| match key {
-            Key::Right | Key::Char(' ') => Some((at? + 1) % count),
-            Key::Left => Some((at? + count - 1) % count),
+        let neighbour = |current: Option<usize>, count: usize| match key {
+            Key::Right | Key::Char(' ') => Some((current? + 1) % count),
+            Key::Left => Some((current? + count - 1) % count),
             _ => None,
         };
         match self.focus {
             Field::Project => {
-                let at = self.projects.iter().position(|project| project.name == self.project_name);
+                let current = self.projects.iter().position(|project| project.name == self.project_name);
                 let count = self.projects.len();
                 // A letter selects the next project whose name begins with it.
                 let by_letter = || {
-                    let (Key::Char(letter), Some(at)) = (key, at) else { return None };
+                    let (Key::Char(letter), Some(current)) = (key, current) else { return None };
                     (1..=count)
-                        .map(|ahead| (at + ahead) % count)
-                        .find(|to| self.projects[*to].name.starts_with(*letter))
+                        .map(|ahead| (current + ahead) % count)
+                        .find(|index| self.projects[*index].name.starts_with(*letter))
                 };
-                if let Some(to) = step(at, count).or_else(by_letter) {
-                    self.project_name = self.projects[to].name.clone();
+                if let Some(index) = neighbour(current, count).or_else(by_letter) {
+                    self.project_name = self.projects[index].name.clone();
                 }
             }
             Field::Program => {
-                if let Some(to) =
-                    step(Kind::ALL.iter().position(|kind| *kind == self.program()), Kind::ALL.len())
+                if let Some(index) =
+                    neighbour(Kind::ALL.iter().position(|kind| *kind == self.program()), Kind::ALL.len())
                 {
-                    (self.chosen_program, self.typed_command) = (Some(Kind::ALL[to]), None);
+                    (self.chosen_program, self.typed_command) = (Some(Kind::ALL[index]), None);
                 }
             }
             Field::Workspace => {
-                let at = WORKSPACES.iter().position(|workspace| *workspace == self.workspace());
-                self.workspace_index = step(at, WORKSPACES.len()).or(self.workspace_index);
+                let current = WORKSPACES.iter().position(|workspace| *workspace == self.workspace());
+                self.workspace_index = neighbour(current, WORKSPACES.len()).or(self.workspace_index);
             }
             Field::Command | Field::Message | Field::Start => {}
         }
@@ -249,8 +260,8 @@ impl Form {
         let project = self.project()?;
         let (program, line) = (self.program(), self.command());
         let command = match (program, line.trim()) {
-            // An empty line means a shell. The cluster takes an empty command to mean the project's command, so a project that has
-            // one needs the shell spelled out.
+            // An empty line means that the user wants a shell. The cluster runs a shell for an empty command only if the project
+            // has no command configured. Otherwise the shell must be named explicitly.
             (Kind::Command, "") if project.command.is_empty() => Some(Vec::new()),
             (Kind::Command, "") => Some(shell_command(r#"exec "${SHELL:-sh}""#)),
             (Kind::Command, line) => Some(shell_command(line)),
@@ -262,13 +273,18 @@ impl Form {
             return None;
         };
         let message = if program == Kind::Command { String::new() } else { self.message.trim().to_owned() };
-        let launch =
-            Launch { project: project.name.clone(), program, command, message, workspace: self.workspace() };
+        let launch = LaunchValues {
+            project: project.name.clone(),
+            program,
+            command,
+            message,
+            workspace: self.workspace(),
+        };
         (self.phase, self.problem) = (Phase::Sending, String::new());
         Some(Effect::Launch(Box::new(launch)))
     }
 
-    pub(super) fn launch_failed(&mut self, failure: LaunchFailure) {
+    pub(super) fn handle_launch_failure(&mut self, failure: LaunchFailure) {
         self.problem = failure.problem;
         self.phase = failure.unconfirmed.map_or(Phase::Editing, Phase::Unconfirmed);
     }
@@ -279,7 +295,7 @@ fn shell_command(line: &str) -> Vec<String> {
 }
 
 /// Guesses from the path alone whether it is a home directory or `/`.
-fn is_home(path: &str) -> bool {
+fn is_home_or_root(path: &str) -> bool {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     matches!(parts[..], [] | ["root"] | ["home" | "Users", _] | [.., "home"])
 }

@@ -1,5 +1,8 @@
-//! Runs the API calls that keys in the `top` dashboard request. Each call runs concurrently with the dashboard, and sends its result back
-//! as a `Message`.
+//! Makes the API calls that the user triggers by pressing keys in the `top` dashboard. Each call runs concurrently with the
+//! dashboard, and sends its result back as a `Message`.
+//!
+//! A *runner* is a command that the cluster runs. A *session* is one conversation of a coding agent, which runs as a runner. A
+//! *pager* is a scrollable text view in the dashboard, and is identified by a number.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -9,83 +12,95 @@ use stratavore_proto::v1::{
 };
 
 use super::feed::{Feed, is_permanent_refusal};
-use super::message::{Content, Effect, Launch, LaunchFailure, Launched, Message};
+use super::message::{Effect, LaunchFailure, LaunchValues, Launched, Message, PagerContent};
 use crate::cmd::{chat, explain, launch, relocate};
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
 use crate::session::{self, content};
-use crate::{client, read, view};
+use crate::{client, cluster_reads, view};
 
+/// How many of the most recent lines of a runner's output are fetched.
 const LOG_LINES: u64 = 1000;
+/// The pause before a broken log stream is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
 /// Makes the call that `effect` requests. `feed` provides the client, and the channel to the dashboard.
 pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
-    let describe = |failure: Failure| failure.render_one_line();
+    let error_line = |failure: Failure| failure.render_one_line();
     let message = match effect {
-        Effect::Show { pager, content, id } => {
+        Effect::FetchPagerText { pager, content, id } => {
             let text = match content {
-                Content::Explanation => explanation(feed, &id).await,
-                Content::Conversation => Box::pin(conversation(feed, &id)).await,
-                Content::Logs => Box::pin(logs(feed, pager, &id)).await,
+                PagerContent::Explanation => fetch_explanation(feed, &id).await,
+                PagerContent::Conversation => Box::pin(fetch_conversation(feed, &id)).await,
+                PagerContent::Logs => Box::pin(stream_logs(feed, pager, &id)).await,
             };
-            // The log is already in the pager, so its closing line is appended.
-            let replaces = content != Content::Logs || text.is_err();
+            // Normally `text` replaces the pager's content, and so does an error. But `stream_logs` fills the pager itself and
+            // returns only a closing line, which is appended.
+            let replaces = content != PagerContent::Logs || text.is_err();
             Message::Text { pager, replaces, text: text.unwrap_or_else(|failure| failure.render()) }
         }
-        Effect::ReadQuestion(id) => {
+        Effect::FetchQuestion(id) => {
             let call = async |channel| {
                 client::inbox(channel).get_question(GetQuestionRequest { question: id.clone() }).await
             };
             let response = async { feed.app.client()?.read("read the question", call).await };
-            let response = Box::pin(response).await.map(Box::new).map_err(describe);
+            let response = Box::pin(response).await.map(Box::new).map_err(error_line);
             Message::Question { id, response }
         }
         Effect::Answer { id, choice, text } => Message::Answered {
-            outcome: Box::pin(answer(feed, &id, choice, text)).await.map_err(describe),
+            outcome: Box::pin(send_answer(feed, &id, choice, text)).await.map_err(error_line),
             id,
         },
-        Effect::Kill { runner, name } => Message::Done(kill(feed, runner, &name).await.map_err(describe)),
-        Effect::Move { session, host, now } => {
-            let show_progress = |text: &str| drop(feed.sender.try_send(Message::Done(Ok(text.to_owned()))));
+        Effect::Kill { runner, name } => Message::Notice(kill(feed, runner, &name).await.map_err(error_line)),
+        Effect::Move { session, host, now: interrupt_turn } => {
+            // With `interrupt_turn`, the move does not wait for the coding agent to finish its work on the current message.
+            let show_progress = |text: &str| drop(feed.sender.try_send(Message::Notice(Ok(text.to_owned()))));
             let moved =
-                Box::pin(relocate::move_session(feed.app, &session, &host, now, &show_progress)).await;
-            Message::Done(
-                moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(describe),
+                Box::pin(relocate::move_session(feed.app, &session, &host, interrupt_turn, &show_progress))
+                    .await;
+            Message::Notice(
+                moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(error_line),
             )
         }
-        Effect::ReadProjects => {
-            let stale = false;
-            Message::Projects(Box::pin(read::projects(feed.app, feed.project, stale)).await.map_err(describe))
+        Effect::FetchProjects => {
+            let allow_stale = false;
+            Message::Projects(
+                Box::pin(cluster_reads::fetch_projects(feed.app, feed.project, allow_stale))
+                    .await
+                    .map_err(error_line),
+            )
         }
-        Effect::Launch(values) => Message::Launched(match Box::pin(launch_request(feed, *values)).await {
+        Effect::Launch(form) => Message::Launched(match Box::pin(build_launch_request(feed, *form)).await {
             Ok(request) => Box::pin(send_launch(feed, request)).await,
             Err(failure) => Err(LaunchFailure { problem: failure.render_one_line(), unconfirmed: None }),
         }),
         Effect::RepeatLaunch(request) => Message::Launched(Box::pin(send_launch(feed, *request)).await),
-        Effect::Quit | Effect::Redraw | Effect::Command(_) => return,
+        Effect::Quit | Effect::Redraw | Effect::RunCommand(_) => return,
     };
     feed.send(message).await;
 }
 
-async fn explanation(feed: Feed<'_>, runner: &str) -> Result<String> {
-    Ok(view::session::sanitized(explain::text(&explain::get(feed.app, runner).await?).as_bytes()))
+/// Fetches the text that `stratavore explain` prints for the runner.
+async fn fetch_explanation(feed: Feed<'_>, runner: &str) -> Result<String> {
+    Ok(view::session::sanitized(
+        explain::format_explanation(&explain::fetch_explanation(feed.app, runner).await?).as_bytes(),
+    ))
 }
 
-async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {
+async fn fetch_conversation(feed: Feed<'_>, id: &str) -> Result<String> {
     let session = session::get(feed.app, id).await?;
-    let (with_files, with_turns) = (false, true);
-    let messages = content::read(feed.app, &session, with_files).await?.messages;
+    let (with_files, with_turn_headings) = (false, true);
+    let messages = content::read_current(feed.app, &session, with_files).await?.messages;
     Ok(if messages.is_empty() {
         "no messages yet".into()
     } else {
-        view::session::transcript(&messages, with_turns)
+        view::session::format_transcript(&messages, with_turn_headings)
     })
 }
 
-/// Streams a runner's log into the pager until the command ends, and returns a closing line for the pager. After a lost connection it
-/// reads the last lines again.
-async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
+/// Streams a runner's log into the pager until the runner exits, and returns a closing line for the pager. After a lost
+/// connection, the pager is cleared and the last [`LOG_LINES`] lines are read again.
+async fn stream_logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
     let client = feed.app.client()?;
     let request = ReadLogsRequest {
         runner: runner.into(),
@@ -93,38 +108,43 @@ async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
         tail_lines: Some(LOG_LINES),
         ..Default::default()
     };
-    let mut resumed = false;
+    let mut is_reconnecting = false;
     loop {
         let call = async |channel| client::terminal(channel).read_logs(request.clone()).await;
-        let mut stream = client.open("read the log", resumed, call).await?;
+        let mut stream = client.open_stream("read the log", is_reconnecting, call).await?;
         feed.send(Message::Text { pager, replaces: true, text: String::new() }).await;
         let keep_colour = false;
         let mut filter = LogFilter::new(keep_colour);
         let status = loop {
             // The filter removes escape sequences, which would act on the user's terminal.
-            let mut safe = Vec::new();
+            let mut filtered = Vec::new();
             match stream.message().await {
-                Ok(Some(chunk)) => filter.push(&chunk.data, &mut safe),
-                Ok(None) => return Ok("\n(this start has ended)".into()),
+                Ok(Some(chunk)) => filter.push(&chunk.data, &mut filtered),
+                Ok(None) => return Ok("\n(the command has ended)".into()),
                 Err(status) => break status,
             }
-            feed.send(Message::Text { pager, replaces: false, text: String::from_utf8_lossy(&safe).into() })
-                .await;
+            feed.send(Message::Text {
+                pager,
+                replaces: false,
+                text: String::from_utf8_lossy(&filtered).into(),
+            })
+            .await;
         };
         if is_permanent_refusal(&status) {
             return Err(Failure::from_status(&status, "read the log"));
         }
         feed.send(Message::Text { pager, replaces: false, text: "\n(reconnecting)".into() }).await;
-        resumed = true;
+        is_reconnecting = true;
         tokio::time::sleep(REOPEN_PAUSE).await;
     }
 }
 
-async fn answer(feed: Feed<'_>, id: &str, choice: String, text: String) -> Result<String> {
+async fn send_answer(feed: Feed<'_>, id: &str, choice: String, text: String) -> Result<String> {
     let request = AnswerQuestionRequest {
         question: id.into(),
         choice,
         text,
+        // The interface through which the answer is given, for the audit log.
         through: "cli".into(),
         ..Default::default()
     };
@@ -145,45 +165,52 @@ async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {
     Ok(format!("{name} was told to stop"))
 }
 
-/// Builds the request that `stratavore launch --detach` would send for these values, and uploads the user's agent settings for it.
-async fn launch_request(feed: Feed<'_>, values: Launch) -> Result<LaunchRunnersRequest> {
-    let mut args = chat::launch_args(&values.project, &[])?;
-    // The session gets a terminal with the agent program's own interface instead of a chat, so that the user can attach to it.
+/// Builds the request that `stratavore launch --detach` would send for the values in the launch form. Also uploads the user's
+/// settings for the coding agent.
+async fn build_launch_request(feed: Feed<'_>, form: LaunchValues) -> Result<LaunchRunnersRequest> {
+    let mut args = chat::launch_args(&form.project, &[])?;
+    // These are the arguments of `stratavore chat`, whose sessions exchange plain lines of text. Change them so that the session
+    // gets a terminal with the coding agent's own interface, to which the user can attach.
     (args.session.chat, args.no_tty) = (false, false);
-    (args.session.agent, args.session.workspace) = (Some(values.program), values.workspace);
-    args.command = values.command;
-    let mut request = Box::pin(launch::request(feed.app, &args)).await?;
+    (args.session.agent, args.session.workspace) = (Some(form.program), form.workspace);
+    args.command = form.command;
+    let mut request = Box::pin(launch::build_request(feed.app, &args)).await?;
     if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
-        session.message = values.message;
+        session.message = form.message;
     }
     Ok(request)
 }
 
-/// Sends a launch. A request that already has a request id is the repetition of an unconfirmed one.
+/// Sends a launch request. If `request` already has a request id, it was sent before and the cluster did not confirm it.
 async fn send_launch(
     feed: Feed<'_>,
     request: LaunchRunnersRequest,
 ) -> std::result::Result<Launched, LaunchFailure> {
-    let (earlier_id, doing) = (request.request_id.parse().ok(), format!("launch in {}", request.project));
+    let (earlier_id, operation) = (request.request_id.parse().ok(), format!("launch in {}", request.project));
     // The request is kept with the id under which it was sent, so that repeating it cannot launch a second session.
-    let sent = RefCell::new(request);
+    let sent_request = RefCell::new(request);
     let call = async |channel, request_id| {
-        sent.borrow_mut().request_id = request_id;
-        let request = sent.borrow().clone();
+        sent_request.borrow_mut().request_id = request_id;
+        let request = sent_request.borrow().clone();
         client::runners(channel).launch_runners(request).await
     };
-    let response = Box::pin(async { feed.app.client()?.mutate(&doing, earlier_id, call).await }).await;
+    let response = Box::pin(async { feed.app.client()?.mutate(&operation, earlier_id, call).await }).await;
     let response = response.map_err(|failure| {
-        let was_sent = !sent.borrow().request_id.is_empty();
-        if was_sent && matches!(failure.exit(), Exit::Timeout | Exit::Unreachable) {
+        let was_sent = !sent_request.borrow().request_id.is_empty();
+        if was_sent && matches!(failure.exit_status(), Exit::Timeout | Exit::Unreachable) {
             let problem = "The cluster has not confirmed the launch, so the session may or may not exist.";
-            return LaunchFailure { problem: problem.into(), unconfirmed: Some(Box::new(sent.take())) };
+            return LaunchFailure {
+                problem: problem.into(),
+                unconfirmed: Some(Box::new(sent_request.take())),
+            };
         }
         LaunchFailure { problem: failure.render_one_line(), unconfirmed: None }
     })?;
     let runner = response.runners.into_iter().next().unwrap_or_default();
-    let state = if response.queued_reason.is_empty() { "is launched" } else { "is queued; e explains why" };
+    let state =
+        if response.queued_reason.is_empty() { "is launched" } else { "is queued; press e to see why" };
     let notice = [vec![format!("{} {state}", runner.name)], response.notes].concat().join("; ");
     let session = runner.spec.and_then(|spec| spec.session);
+    // The dashboard selects the row that `row_key` names.
     Ok(Launched { row_key: session.map_or(runner.id, |session| session.id), notice })
 }

@@ -1,11 +1,12 @@
-//! Parses the bytes from the keyboard into keys for the `top` dashboard. We do not use crossterm's event reader: it keeps a thread that
-//! reads stdin, which would steal input when the dashboard hands the terminal to `attach`.
+//! Parses the bytes from the keyboard into keys for the `top` dashboard. We do not use crossterm's event reader, because it keeps
+//! a thread that reads stdin. That thread would steal input while the dashboard lends the terminal to the `attach` command, which
+//! connects the terminal to a remote program.
 
 /// In bracketed paste mode, the terminal puts pasted text between these two sequences.
 const PASTE_START: &[u8] = b"\x1b[200~";
 const PASTE_END: &[u8] = b"\x1b[201~";
 
-/// A longer paste is cut to this size.
+/// The limit for buffering a paste whose end has not arrived yet. Text beyond the limit is dropped.
 const PASTE_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,11 +14,12 @@ pub(super) enum Key {
     Char(char),
     /// Ctrl with this letter, in lower case.
     Ctrl(char),
-    /// A bracketed paste. It is only ever inserted into a text field, and never interpreted as keys.
+    /// Pasted text. The dashboard only inserts it into text fields, and never treats its characters as key presses.
     Paste(String),
     Enter,
     Esc,
     Tab,
+    /// Shift+Tab.
     BackTab,
     Backspace,
     Up,
@@ -34,42 +36,43 @@ pub(super) enum Key {
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     /// The bytes of a key or paste that is not complete yet.
-    unfinished: Vec<u8>,
+    pending: Vec<u8>,
 }
 
 impl Decoder {
     /// Adds input, and returns the keys that it completes.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Vec<Key> {
-        self.unfinished.extend_from_slice(bytes);
+        self.pending.extend_from_slice(bytes);
         let (mut keys, mut parsed_bytes) = (Vec::new(), 0);
-        while let Some((length, key)) = parse_key(&self.unfinished[parsed_bytes..]) {
+        while let Some((length, key)) = parse_key(&self.pending[parsed_bytes..]) {
             parsed_bytes += length;
             keys.extend(key);
         }
-        self.unfinished.drain(..parsed_bytes);
-        // Cut an overlong paste, but keep its last bytes: they may be the beginning of `PASTE_END`.
-        if self.unfinished.len() > PASTE_BYTES_MAX + PASTE_END.len() {
-            self.unfinished.drain(PASTE_BYTES_MAX..self.unfinished.len() - PASTE_END.len());
+        self.pending.drain(..parsed_bytes);
+        // Truncate an overlong paste, but keep its last bytes: they might be the beginning of `PASTE_END`.
+        if self.pending.len() > PASTE_BYTES_MAX + PASTE_END.len() {
+            self.pending.drain(PASTE_BYTES_MAX..self.pending.len() - PASTE_END.len());
         }
         keys
     }
 
-    /// Whether the pending input is a lone ESC byte. Only a timeout can tell the Esc key from the start of a sequence.
-    pub(super) fn is_undecided(&self) -> bool {
-        self.unfinished == b"\x1b"
+    /// Whether the pending input is a lone ESC byte. That byte is either the Esc key or the start of an escape sequence, and only
+    /// a timeout can tell which.
+    pub(super) fn has_pending_esc(&self) -> bool {
+        self.pending == b"\x1b"
     }
 
     /// Call this when no byte has arrived for a while. A pending ESC byte then becomes the Esc key.
     pub(super) fn on_timeout(&mut self) -> Option<Key> {
-        self.is_undecided().then(|| {
-            self.unfinished.clear();
+        self.has_pending_esc().then(|| {
+            self.pending.clear();
             Key::Esc
         })
     }
 }
 
-/// Parses the first key in `bytes`. Returns its length in bytes, and the key unless it is unknown. Returns `None` if the key is
-/// incomplete.
+/// Parses the first key in `bytes`, and returns the number of bytes consumed together with the key. The inner `Option` is `None`
+/// if those bytes are not a known key. The whole result is `None` if more bytes are needed.
 fn parse_key(bytes: &[u8]) -> Option<(usize, Option<Key>)> {
     if let Some(pasted) = bytes.strip_prefix(PASTE_START) {
         let end = pasted.windows(PASTE_END.len()).position(|window| window == PASTE_END)?;
@@ -79,27 +82,30 @@ fn parse_key(bytes: &[u8]) -> Option<(usize, Option<Key>)> {
     let key = match bytes {
         [] | [0x1b] => return None,
         [0x1b, b'[' | b'O', rest @ ..] => {
-            // The first byte that is not a parameter ends the sequence. The length adds that byte and the two before `rest`.
+            // Bytes in `0x20..0x40` are parameters, and the first other byte is the last byte of the sequence. The `+ 3` counts
+            // that last byte and the two bytes before `rest`.
             let end = rest.iter().position(|byte| !(0x20..0x40).contains(byte))?;
-            return Some((end + 3, key_of_sequence(&rest[..=end])));
+            return Some((end + 3, parse_escape_sequence(&rest[..=end])));
         }
         [0x1b, ..] => Key::Esc,
         [b'\r' | b'\n', ..] => Key::Enter,
         [b'\t', ..] => Key::Tab,
         [0x08 | 0x7f, ..] => Key::Backspace,
+        // Ctrl+A to Ctrl+Z send the bytes 1 to 26. Adding 0x60 gives the lower-case letter.
         [control @ 0..0x20, ..] => Key::Ctrl(char::from(control + 0x60)),
-        [lead, ..] => {
-            // The leading ones of the first UTF-8 byte give the length of the character.
-            let length = (lead.leading_ones() as usize).clamp(1, 4);
-            let letter = std::str::from_utf8(bytes.get(..length)?).ok().and_then(|text| text.chars().next());
-            return Some(letter.map_or((1, None), |letter| (length, Some(Key::Char(letter)))));
+        [first_byte, ..] => {
+            // In UTF-8, the number of leading 1 bits in the first byte is the length of a multi-byte character.
+            let length = (first_byte.leading_ones() as usize).clamp(1, 4);
+            let character =
+                std::str::from_utf8(bytes.get(..length)?).ok().and_then(|text| text.chars().next());
+            return Some(character.map_or((1, None), |character| (length, Some(Key::Char(character)))));
         }
     };
     Some((1, Some(key)))
 }
 
-/// The key for an escape sequence, given without its first two bytes.
-fn key_of_sequence(bytes: &[u8]) -> Option<Key> {
+/// Returns the key that an escape sequence stands for. `bytes` is the sequence without its first two bytes.
+fn parse_escape_sequence(bytes: &[u8]) -> Option<Key> {
     Some(match bytes {
         b"A" => Key::Up,
         b"B" => Key::Down,
@@ -132,9 +138,12 @@ mod tests {
             Key::Char('q'),
             Key::Enter,
         ];
-        for cut in 0..bytes.len() {
+        for split_at in 0..bytes.len() {
             let mut decoder = Decoder::default();
-            assert_eq!([decoder.push(&bytes[..cut]), decoder.push(&bytes[cut..])].concat(), expected);
+            assert_eq!(
+                [decoder.push(&bytes[..split_at]), decoder.push(&bytes[split_at..])].concat(),
+                expected
+            );
         }
     }
 }

@@ -1,5 +1,9 @@
-//! The tables of the `top` dashboard. For each tab, this file defines the columns, which rows appear in which order, and the text of
-//! their cells.
+//! The tables of the `top` dashboard. For each tab, this file defines the columns, which rows appear in which order, and the text
+//! of their cells.
+//!
+//! A *runner* is one command that the cluster runs on a host. A *session* is a conversation with a coding agent, such as Claude
+//! Code. A session runs in a runner, and continues to exist after that runner has ended. A runner that has not ended is *live*,
+//! and so is its session.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -9,18 +13,18 @@ use std::rc::Rc;
 use stratavore_proto::v1::{AuditEntry, Budget, Host, HostState, Node, Question};
 
 use super::data::{Data, Entry, Group, RECENT_MS};
-use super::text::cell;
+use super::text::to_single_line;
 use crate::term::visible::escape_invisible;
 use crate::view::{self, time};
 
 /// The width of a progress bar, in characters.
-const BAR_CELLS: u64 = 10;
+const BAR_WIDTH: u64 = 10;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Tab {
     #[default]
     Sessions,
-    /// The questions that agent programs have asked and that wait for a person's answer.
+    /// The questions that coding agents have asked and that wait for a person's answer.
     Inbox,
     Hosts,
     /// The runners that wait to be started.
@@ -50,22 +54,22 @@ impl Tab {
     pub(super) const fn headers(self) -> &'static [&'static str] {
         match self {
             Self::Sessions => &["NAME", "STATE", "AGE", "HOST", "PROJECT", "WHAT"],
-            Self::Inbox => &["SESSION", "WAITS", "TOOL", "PROJECT", "QUESTION"],
+            Self::Inbox => &["SESSION", "WAITED", "TOOL", "PROJECT", "QUESTION"],
             Self::Hosts => &["HOST", "STATE", "SLOTS", "USE", "RUNNERS", "MEMORY", "LABELS"],
-            Self::Queue => &["NAME", "WAITS", "PRIORITY", "PROJECT", "WHY"],
+            Self::Queue => &["NAME", "WAITED", "PRIORITY", "PROJECT", "WHY"],
             Self::Budgets => &["SCOPE", "PERIOD", "USE", "RENEWS", "ACTION", "SPENT"],
             Self::Cluster => &["NODE", "ROLE", "REACHABLE", "APPLIED", "VERSION", "ADDRESS"],
             Self::Audit => &["AGE", "WHO", "REQUEST", "PROJECT", "ARGUMENTS"],
         }
     }
 
-    pub(super) const fn empty_text(self) -> &'static str {
+    pub(super) const fn text_when_empty(self) -> &'static str {
         match self {
             Self::Sessions => "Nothing runs. Press n to start a session.",
             Self::Inbox => "Nobody waits for an answer.",
-            Self::Hosts => "No hosts. stratavore token create --role host invites one.",
+            Self::Hosts => "No hosts. To add one, run `stratavore token create --role host`.",
             Self::Queue => "Nothing is queued.",
-            Self::Budgets => "No budget. stratavore budget set daily 50 --usd makes one.",
+            Self::Budgets => "No budgets. To set one, run `stratavore budget set daily 50 --usd`.",
             Self::Cluster => "No node has answered yet.",
             Self::Audit => "No entries. Every change that a person requests is listed here.",
         }
@@ -82,20 +86,22 @@ pub(super) enum Tone {
     Dim,
 }
 
-/// A runner or a session in the list. A session is a conversation with a coding agent; it may currently have no runner.
+/// A runner or a session, as listed on the sessions tab and the queue tab.
 #[derive(Debug, Clone)]
 pub(super) struct ListItem {
     /// The displayed fields of the runner or session.
     pub(super) entry: Rc<Entry>,
     /// The runner's oldest open question.
     pub(super) question: Option<Rc<Question>>,
-    /// The entry of the session that `entry` belongs to.
+    /// The displayed fields of the session that `entry` belongs to, if any. The WHAT column takes the coding agent's last
+    /// sentence from `session.detail`, because a runner's own `detail` holds the reason for the runner's state.
     session: Option<Rc<Entry>>,
     /// The section of the list in which the item appears, such as waiting or failed.
     pub(super) group: Group,
 }
 
 impl ListItem {
+    /// The text of the STATE column.
     fn state(&self) -> &str {
         if self.group == Group::Waiting { "waiting" } else { &self.entry.state }
     }
@@ -105,10 +111,11 @@ impl ListItem {
         self.question.as_ref().map_or(self.entry.since_ms, |question| question.asked_at_unix_ms)
     }
 
-    /// The text of the WHAT column: the open question, or else the reason for the state, the agent's last sentence, or the command.
+    /// The text of the WHAT column. It is the first of these that exists: the open question, the reason for the item's state, the
+    /// coding agent's last sentence, and the command line.
     fn description(&self) -> Cow<'_, str> {
         if let Some(question) = &self.question {
-            return cell(&format!("{}: {}", question_topic(question), question.text)).into();
+            return to_single_line(&format!("{}: {}", question_topic(question), question.text)).into();
         }
         let last_sentence = self.session.as_ref().map_or("", |session| session.detail.as_str());
         let texts = [self.entry.detail.as_str(), last_sentence, self.entry.command.as_str()];
@@ -135,7 +142,8 @@ impl Row {
             Self::Host(host) => host.id.as_str().into(),
             Self::Budget(budget) => format!("{} {} {}", budget.scope, budget.period, budget.unit).into(),
             Self::Node(node) => node.id.to_string().into(),
-            // An entry that a restore from a backup has undone (an abandoned one) can have the same id as a newer one.
+            // The id alone is not unique: after a restore from a backup, a new audit entry can get the id of one that the restore
+            // has undone.
             Self::Audit(entry) => format!("{:?} {}", entry.id, entry.time_unix_ms).into(),
         }
     }
@@ -147,15 +155,19 @@ impl Row {
                 Group::Failed => Tone::Bad,
                 Group::Working => Tone::Good,
                 Group::Idle | Group::Queued => Tone::Plain,
+                // `Resting` is the group of ended runners, and of sessions that have no runner.
                 Group::Resting => Tone::Dim,
             },
             Self::Question(_) => Tone::Warning,
             Self::Host(host) if host.state() == HostState::Unreachable => Tone::Bad,
+            // A cordoned host takes no new runners.
             Self::Host(host) if host.cordoned || host.memory_pressure => Tone::Warning,
             Self::Budget(budget) if budget.exhausted => Tone::Bad,
             // Three quarters or more are spent.
             Self::Budget(budget) if budget.spent >= budget.amount - budget.amount / 4 => Tone::Warning,
+            // A node is quarantined while its state differs from the majority's. The field holds the reason, or is empty.
             Self::Node(node) if !node.reachable || !node.quarantined.is_empty() => Tone::Bad,
+            // An abandoned request is one that a restore from a backup has undone.
             Self::Audit(entry) if entry.abandoned => Tone::Dim,
             Self::Audit(entry) if entry.outcome != "done" => Tone::Bad,
             Self::Host(_) | Self::Budget(_) | Self::Node(_) | Self::Audit(_) => Tone::Plain,
@@ -164,30 +176,31 @@ impl Row {
 
     /// The texts of the row, one for each of the tab's column headers.
     pub(super) fn cells(&self, tab: Tab, now_ms: i64) -> Vec<String> {
-        let age = |since_ms: i64| if since_ms == 0 { "-".into() } else { time::span(now_ms - since_ms) };
-        let until = |due_ms: i64| time::span(due_ms.saturating_sub(now_ms));
+        let format_age =
+            |since_ms: i64| if since_ms == 0 { "-".into() } else { time::format_duration(now_ms - since_ms) };
+        let format_time_until = |due_ms: i64| time::format_duration(due_ms.saturating_sub(now_ms));
         match self {
             Self::Item(ListItem { entry, .. }) if tab == Tab::Queue => {
-                let mut why =
-                    if entry.detail.is_empty() { "e explains why".into() } else { entry.detail.clone() };
+                let mut reason =
+                    if entry.detail.is_empty() { "press e to see why".into() } else { entry.detail.clone() };
                 if entry.due_ms > now_ms {
-                    why += &format!("; starts again in {}", until(entry.due_ms));
+                    reason += &format!("; starts again in {}", format_time_until(entry.due_ms));
                 }
                 vec![
                     entry.name.clone(),
-                    age(entry.since_ms),
+                    format_age(entry.since_ms),
                     entry.priority.to_string(),
                     entry.project.clone(),
-                    why,
+                    reason,
                 ]
             }
             Self::Item(item) => {
-                let (Entry { name, host, project, .. }, since) = (&*item.entry, age(item.since_ms()));
+                let (Entry { name, host, project, .. }, age) = (&*item.entry, format_age(item.since_ms()));
                 let host = if host.is_empty() { "-" } else { host };
                 vec![
                     name.clone(),
                     item.state().into(),
-                    since,
+                    age,
                     host.into(),
                     project.clone(),
                     item.description().into(),
@@ -195,67 +208,78 @@ impl Row {
             }
             Self::Question(question) => [
                 &question.session_name,
-                &age(question.asked_at_unix_ms),
+                &format_age(question.asked_at_unix_ms),
                 question_topic(question),
                 &question.project,
                 &question.text,
             ]
-            .map(cell)
+            .map(to_single_line)
             .into(),
             Self::Host(host) => host_cells(host),
             Self::Budget(budget) => {
-                let amount = |amount| view::spending::amount(budget, amount);
+                let format_amount = |amount| view::spending::format_amount(budget, amount);
                 let unit = if budget.unit == "tokens" { " tokens" } else { "" };
                 vec![
-                    cell(&budget.scope),
-                    cell(&budget.period),
+                    to_single_line(&budget.scope),
+                    to_single_line(&budget.period),
                     usage_bar(budget.spent, budget.amount),
-                    if budget.period == "total" { "never".into() } else { until(budget.until_unix_ms) },
-                    cell(&budget.action),
-                    format!("{} of {}{unit}", amount(budget.spent), amount(budget.amount)),
+                    if budget.period == "total" {
+                        "never".into()
+                    } else {
+                        format_time_until(budget.until_unix_ms)
+                    },
+                    to_single_line(&budget.action),
+                    format!("{} of {}{unit}", format_amount(budget.spent), format_amount(budget.amount)),
                 ]
             }
             Self::Node(node) => vec![
                 node.id.to_string(),
-                cell(if node.quarantined.is_empty() { &node.role } else { "quarantined" }),
+                to_single_line(if node.quarantined.is_empty() { &node.role } else { "quarantined" }),
                 if node.reachable { "yes" } else { "no" }.into(),
                 node.last_applied.to_string(),
-                cell(&node.version),
-                cell(&node.address),
+                to_single_line(&node.version),
+                to_single_line(&node.address),
             ],
             Self::Audit(entry) => {
                 let person = entry.actor.trim_start_matches("user/");
-                [&age(entry.time_unix_ms), person, &audit_request(entry), &entry.project, &entry.arguments]
-                    .map(cell)
-                    .into()
+                [
+                    &format_age(entry.time_unix_ms),
+                    person,
+                    &audit_request_text(entry),
+                    &entry.project,
+                    &entry.arguments,
+                ]
+                .map(to_single_line)
+                .into()
             }
         }
     }
 
-    /// Whether the row contains all words of the filter, which must be in lower case. A word that begins with `host:`, `project:` or
-    /// `state:` must equal that field.
+    /// Whether the row contains all `words` of the filter. The words must be in lower case. In the rows of runners, sessions,
+    /// questions and audit entries, a word such as `host:NAME`, `project:NAME` or `state:NAME` instead requires that field to
+    /// equal NAME.
     fn matches(&self, words: &[&str], tab: Tab) -> bool {
-        let has = |text: &str, word: &str| text.to_lowercase().contains(word);
+        let contains = |text: &str, word: &str| text.to_lowercase().contains(word);
         let (project, host, state) = match self {
             Self::Item(item) => (item.entry.project.as_str(), item.entry.host.as_str(), item.state()),
             Self::Question(question) => (question.project.as_str(), "", "waiting"),
             Self::Audit(entry) => (entry.project.as_str(), "", entry.outcome.as_str()),
-            _ => return words.iter().all(|word| self.cells(tab, 0).iter().any(|text| has(text, word))),
+            _ => return words.iter().all(|word| self.cells(tab, 0).iter().any(|text| contains(text, word))),
         };
         words.iter().all(|word| match (word.split_once(':'), self) {
             (Some(("project", name)), _) => project.eq_ignore_ascii_case(name),
             (Some(("host", name)), _) => host.eq_ignore_ascii_case(name),
             (Some(("state", name)), _) => state == name,
             (_, Self::Item(item)) => {
-                [item.entry.name.as_str(), project, host, state].iter().any(|text| has(text, word))
-                    || has(&item.description(), word)
+                [item.entry.name.as_str(), project, host, state].iter().any(|text| contains(text, word))
+                    || contains(&item.description(), word)
             }
-            _ => self.cells(tab, 0).iter().any(|text| has(text, word)),
+            _ => self.cells(tab, 0).iter().any(|text| contains(text, word)),
         })
     }
 }
 
-/// One word for what the agent asks about: the name of the tool, "plan" or "question".
+/// One word for what the coding agent asks about: the name of the tool, "plan" or "question".
 pub(super) fn question_topic(question: &Question) -> &str {
     if question.kind == "tool" {
         &question.tool
@@ -266,9 +290,9 @@ pub(super) fn question_topic(question: &Question) -> &str {
     }
 }
 
-/// The verb of an audit entry. The outcome is appended if the cluster refused the request, and "abandoned" if a restore from a backup has
-/// undone the request.
-fn audit_request(entry: &AuditEntry) -> String {
+/// The name of the request (its `verb`) that an audit entry records. The outcome is appended if the cluster refused the request,
+/// and "abandoned" is appended if a restore from a backup has undone it.
+fn audit_request_text(entry: &AuditEntry) -> String {
     match entry.outcome.as_str() {
         _ if entry.abandoned => format!("{} (abandoned)", entry.verb),
         "done" => entry.verb.clone(),
@@ -279,10 +303,10 @@ fn audit_request(entry: &AuditEntry) -> String {
 /// The complete text of an audit entry, for the pager.
 pub(super) fn audit_details(entry: &AuditEntry) -> String {
     let fields = [
-        ("time", time::rfc3339(entry.time_unix_ms).unwrap_or_default()),
+        ("time", time::format_rfc3339(entry.time_unix_ms).unwrap_or_default()),
         ("event", view::event::id_text(&entry.id.unwrap_or_default())),
         ("who", entry.actor.clone()),
-        ("request", audit_request(entry)),
+        ("request", audit_request_text(entry)),
         ("project", entry.project.clone()),
         ("arguments", entry.arguments.clone()),
     ];
@@ -291,51 +315,59 @@ pub(super) fn audit_details(entry: &AuditEntry) -> String {
         .join("\n")
 }
 
+/// The cells of a host's row. A host's capacity is counted in *slots*, and a runner takes one slot by default.
 fn host_cells(host: &Host) -> Vec<String> {
     let mut labels: Vec<_> = host.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     labels.sort();
     vec![
-        cell(&host.name),
-        view::host::state_text(host),
+        to_single_line(&host.name),
+        view::host::format_state(host),
         format!("{}/{}", host.slots_used, host.slots),
         usage_bar(host.slots_used.into(), host.slots.into()),
         host.runners.to_string(),
-        view::host::memory(host),
-        cell(&labels.join(" ")),
+        view::host::format_memory(host),
+        to_single_line(&labels.join(" ")),
     ]
 }
 
 /// A progress bar with a percentage.
 fn usage_bar(used: u64, total: u64) -> String {
-    let scaled = |full: u64| used.saturating_mul(full).checked_div(total).unwrap_or(full);
-    let cells: String = (0..BAR_CELLS).map(|at| if at < scaled(BAR_CELLS) { '█' } else { '░' }).collect();
-    format!("{cells} {}%", scaled(100))
+    let used_out_of = |scale: u64| used.saturating_mul(scale).checked_div(total).unwrap_or(scale);
+    let bar: String =
+        (0..BAR_WIDTH).map(|column| if column < used_out_of(BAR_WIDTH) { '█' } else { '░' }).collect();
+    format!("{bar} {}%", used_out_of(100))
 }
 
-/// Merges runners and sessions into one item per session or plain runner, sorted by group. Waiting items are ordered by the longest wait,
-/// queued ones by priority and then by the longest wait, and all others with the newest first.
-pub(super) fn items(data: &Data, now_ms: i64) -> Vec<ListItem> {
-    // One entry for each session or plain runner. A live runner comes first, then a session that is not live, then the newest runner.
-    let mut newest: HashMap<&str, &Rc<Entry>> = HashMap::with_capacity(data.runners.len());
+/// Builds one item for each session, and one for each runner that has no session. The items are sorted by group, and then
+/// within each group:
+/// - items that wait for an answer: the longest wait first;
+/// - queued items: the highest priority first, and then the longest wait;
+/// - all others: the newest first.
+pub(super) fn build_items(data: &Data, now_ms: i64) -> Vec<ListItem> {
+    // A session and its runners have the same key, and one entry is chosen to represent them all. A live runner is preferred.
+    // Without one, the session's own entry is chosen. However, sessions are fetched separately from runners, so that entry can be
+    // out of date and still be marked as live. In that case, the newest runner is chosen.
+    let mut chosen_by_key: HashMap<&str, &Rc<Entry>> = HashMap::with_capacity(data.runners.len());
     for runner in data.runners.values() {
-        let known = newest.entry(runner.key()).or_insert(runner);
-        if (runner.is_live, runner.since_ms) > (known.is_live, known.since_ms) {
-            *known = runner;
+        let chosen = chosen_by_key.entry(runner.key()).or_insert(runner);
+        if (runner.is_live, runner.since_ms) > (chosen.is_live, chosen.since_ms) {
+            *chosen = runner;
         }
     }
     for session in data.sessions.values().filter(|session| !session.is_live) {
-        let known = newest.entry(session.key()).or_insert(session);
-        if !known.is_live {
-            *known = session;
+        let chosen = chosen_by_key.entry(session.key()).or_insert(session);
+        if !chosen.is_live {
+            *chosen = session;
         }
     }
     // The questions are sorted oldest first. In reverse order, each runner's oldest one is inserted last and stays.
     let oldest_questions: HashMap<&str, _> =
         data.questions.iter().rev().map(|question| (question.runner.as_str(), question)).collect();
-    let item = |entry: &Rc<Entry>| {
+    let to_item = |entry: &Rc<Entry>| {
         let question = oldest_questions.get(entry.runner.as_str()).copied().cloned();
         let group = match entry.group {
             _ if question.is_some() => Group::Waiting,
+            // An old failure moves down to the other items that have ended.
             Group::Failed if !entry.is_live && now_ms - entry.since_ms > RECENT_MS => Group::Resting,
             group => group,
         };
@@ -346,22 +378,22 @@ pub(super) fn items(data: &Data, now_ms: i64) -> Vec<ListItem> {
             group,
         }
     };
-    let mut items: Vec<ListItem> = newest.into_values().map(item).collect();
-    let rank = |item: &ListItem| match item.group {
+    let mut items: Vec<ListItem> = chosen_by_key.into_values().map(to_item).collect();
+    let sort_key = |item: &ListItem| match item.group {
         Group::Waiting => (item.group, Reverse(0), item.since_ms()),
         Group::Queued => (item.group, Reverse(item.entry.priority), item.since_ms()),
         _ => (item.group, Reverse(0), -item.since_ms()),
     };
     items.sort_unstable_by(|a, b| {
         // Shorter names come first, so that `web-9` precedes `web-10`.
-        let (one, other) = (&a.entry.name, &b.entry.name);
-        rank(a).cmp(&rank(b)).then_with(|| (one.len(), one).cmp(&(other.len(), other)))
+        let (a_name, b_name) = (&a.entry.name, &b.entry.name);
+        sort_key(a).cmp(&sort_key(b)).then_with(|| (a_name.len(), a_name).cmp(&(b_name.len(), b_name)))
     });
     items
 }
 
 /// The rows of a tab that match the filter.
-pub(super) fn rows(tab: Tab, data: &Data, items: &[ListItem], filter: &str) -> Vec<Row> {
+pub(super) fn matching_rows(tab: Tab, data: &Data, items: &[ListItem], filter: &str) -> Vec<Row> {
     let mut rows: Vec<Row> = match tab {
         Tab::Sessions => items.iter().cloned().map(Row::Item).collect(),
         Tab::Queue => {

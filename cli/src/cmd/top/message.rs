@@ -1,7 +1,10 @@
-//! The inputs and outputs of the `top` dashboard's state. A `Message` is an input: data from the cluster or the result of a call. An
-//! `Effect` is an output: it asks the event loop to do something.
+//! The inputs and outputs of the state machine behind the `stratavore top` dashboard. A `Message` is an input: data from the
+//! cluster or the result of a call. An `Effect` is an output: it asks the event loop to do something.
 //!
-//! A pager is a view that scrolls through a long text. It has a number, so that a fetched text reaches the pager that asked for it.
+//! A *runner* is a command that the cluster runs, and a *session* is one conversation with a coding agent.
+//!
+//! A *pager* is a view that scrolls through a long text. Each pager has a number, so that a fetched text reaches the pager that
+//! asked for it.
 
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{
@@ -13,39 +16,42 @@ use super::data::Entry;
 use super::list::Tab;
 use crate::cmd::session_args::Workspace;
 
-/// A sentence for the user that says what was done, or why it failed.
+/// The result of an action as a sentence for the user: what was done, or why the action failed.
 pub(super) type Outcome = Result<String, String>;
 
 /// An update from the cluster, or the result of a call.
 #[derive(Debug)]
 pub(super) enum Message {
+    /// An overview of the cluster, with its nodes and hosts.
     Status(Box<GetStatusResponse>),
-    /// The connection was lost for this reason, so the data on the screen may be out of date.
-    Lost(String),
-    /// A new stream of runners has been opened. Its first `Runners` messages list all runners, and replace the known ones.
-    RunnersBegin,
+    /// The connection was lost, so the data on the screen might be out of date. The string is the reason.
+    ConnectionLost(String),
+    /// A new stream of updates about runners has been opened. Its first `Runners` messages together list all runners, and that
+    /// list replaces the one that the dashboard has.
+    RunnerStreamOpened,
     Runners(WatchRunnersResponse),
     /// The rows of the list of sessions.
     Sessions(Vec<Entry>),
     /// The questions that coding agents have put to people.
     Questions(Vec<Question>),
     Budgets(Vec<Budget>),
-    /// The spending of the last days, grouped by day and project.
+    /// The cost of model usage in recent days, grouped by day and project.
     Bill(Result<Vec<BillLine>, String>),
-    /// The newest audit entries, oldest first, and the node's remark about them.
+    /// The newest entries of the audit log, oldest first, and a note for the user that the node sent with them.
     Audit(Result<(Vec<AuditEntry>, String), String>),
     /// The projects that the launch form offers.
     Projects(Result<Vec<Project>, String>),
     Launched(Result<Launched, LaunchFailure>),
-    /// The cluster refuses to show this tab's data to this user, for this reason.
+    /// The cluster refuses to show this tab's data to this user. The string is the reason.
     Refused(Tab, String),
-    /// Text for the pager with this number. It either replaces the pager's content or is appended to it.
+    /// Text for the pager with the number `pager`. If `replaces` is set, the text replaces the pager's content. Otherwise it is
+    /// appended.
     Text {
         pager: u64,
         replaces: bool,
         text: String,
     },
-    /// The full text of a question. The list of questions has only the beginning of a long one.
+    /// The full text of the question `id`. In `Questions`, long texts are cut short.
     Question {
         id: String,
         response: Result<Box<GetQuestionResponse>, String>,
@@ -55,49 +61,53 @@ pub(super) enum Message {
         id: String,
         outcome: Outcome,
     },
-    /// The result or the progress of an action, to be shown as a notice.
-    Done(Outcome),
+    /// The result or the progress of an action, to be shown to the user.
+    Notice(Outcome),
 }
 
 /// What a pager shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Content {
+pub(super) enum PagerContent {
     /// Why a runner was placed on its host, or why it still waits.
     Explanation,
     Logs,
     Conversation,
 }
 
-/// An action for the event loop. Effects identify runners, sessions and questions by id, because a name can be reused before the call is
-/// made.
+/// An action for the event loop. Effects identify runners, sessions and questions by id, because a name could pass to something
+/// else before the call is made.
 #[derive(Debug, PartialEq)]
 pub(super) enum Effect {
     Quit,
     Redraw,
     /// Runs the `stratavore` command with these arguments on the terminal, and then returns to the dashboard.
-    Command(Vec<String>),
-    /// Fetches the text for a pager. `id` is a session's id for a conversation, and otherwise a runner's.
-    Show {
+    RunCommand(Vec<String>),
+    /// Fetches the text for a pager. `id` is a session's id if `content` is `Conversation`, and a runner's id otherwise.
+    FetchPagerText {
         pager: u64,
-        content: Content,
+        content: PagerContent,
         id: String,
     },
     /// Fetches the full text of the question with this id.
-    ReadQuestion(String),
-    ReadProjects,
-    Launch(Box<Launch>),
-    /// Sends an unconfirmed launch again, with its original request id.
+    FetchQuestion(String),
+    FetchProjects,
+    Launch(Box<LaunchValues>),
+    /// Sends a launch request again when it is unknown whether the cluster carried it out. The request keeps its id, so the
+    /// cluster carries it out at most once.
     RepeatLaunch(Box<LaunchRunnersRequest>),
+    /// Answers the question `id`, either with one of its choices or with free text. The unused field is empty.
     Answer {
         id: String,
         choice: String,
         text: String,
     },
+    /// Stops the runner with the id `runner`. `name` is used only in messages to the user.
     Kill {
         runner: String,
         name: String,
     },
-    /// Moves a session to another host. With `now`, the agent's current turn is interrupted instead of awaited.
+    /// Moves a session to another host. Normally the move waits until the coding agent has finished working on the current
+    /// message. If `now` is set, that work is interrupted.
     Move {
         session: String,
         host: String,
@@ -107,8 +117,9 @@ pub(super) enum Effect {
 
 /// The values of the launch form.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Launch {
+pub(super) struct LaunchValues {
     pub(super) project: String,
+    /// Which coding agent to run, or `Kind::Command` for a plain command.
     pub(super) program: Kind,
     pub(super) command: Vec<String>,
     /// The first message to the coding agent.
@@ -117,9 +128,10 @@ pub(super) struct Launch {
     pub(super) workspace: Option<Workspace>,
 }
 
+/// The result of a successful launch.
 #[derive(Debug)]
 pub(super) struct Launched {
-    /// The id of the new session, or of the runner if it has no session. The list selects this row.
+    /// The id of the new session, or of the runner if it has no session. The dashboard selects the row with this id.
     pub(super) row_key: String,
     pub(super) notice: String,
 }
@@ -127,6 +139,6 @@ pub(super) struct Launched {
 #[derive(Debug)]
 pub(super) struct LaunchFailure {
     pub(super) problem: String,
-    /// The request as it was sent, if the cluster may have carried it out nevertheless.
+    /// The request as it was sent, if the cluster might have carried it out despite the error.
     pub(super) unconfirmed: Option<Box<LaunchRunnersRequest>>,
 }

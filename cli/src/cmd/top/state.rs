@@ -1,5 +1,9 @@
-//! The state of the `top` dashboard and its logic. Updates from the cluster and keys change the state, and a key may return an `Effect`:
-//! a call or command for the event loop to run. This file uses no clock, terminal or connection, so tests can drive it directly.
+//! The state of the `top` dashboard and its logic. Key presses and updates from the cluster change the state. Handling a key can
+//! also return an `Effect`: an API call or CLI command for the event loop to run. This file uses no clock, terminal or
+//! connection, so tests can drive it directly.
+//!
+//! A *runner* is one command that the cluster runs. A *session* is one conversation of a coding agent such as Claude Code, and
+//! has a runner only while it is live. A coding agent can ask the user *questions*, which the inbox tab lists.
 
 use std::rc::Rc;
 
@@ -7,15 +11,15 @@ use stratavore_proto::v1::{GetStatusResponse, HostState, Question};
 
 use super::data::{Data, Entry, Group};
 use super::dialog::{
-    Dialog, FIELD_BYTES_MAX, KeyResult, Pager, Phase, QuestionDialog, edit, index_after_key,
+    Dialog, FIELD_BYTES_MAX, KeyResult, Pager, Phase, QuestionDialog, edit_field, index_after_key,
 };
 use super::form::Form;
 use super::keys::Key;
 use super::list::{self, ListItem, Row, Tab};
-use super::message::{Content, Effect, LaunchFailure, Launched, Message, Outcome};
+use super::message::{Effect, LaunchFailure, Launched, Message, Outcome, PagerContent};
 
-/// The smallest usable window, as columns and rows. In a smaller one users could not read what they confirm, so only the keys that quit
-/// or redraw work there.
+/// The smallest usable window, as columns and rows. A smaller window cannot show what the user is asked to confirm, so it accepts
+/// only the keys that quit or redraw.
 const SIZE_MIN: (usize, usize) = (30, 8);
 
 /// The rows that the summary, the tabs, the column headers and the key hints take.
@@ -23,7 +27,7 @@ const NON_LIST_ROWS: usize = 4;
 
 const HELP_TEXT: &str = "\
 Everywhere
-  ↑ ↓ j k     one row; PgUp, PgDn a page; g, G first, last
+  ↑ ↓ j k     move by a row; PgUp, PgDn by a page; g, G to the top, bottom
   1-7, Tab    sessions, inbox, hosts, queue, budgets, cluster, audit
   n           start a new session
   /           filter by words, or host:NAME project:NAME state:WORD
@@ -31,17 +35,17 @@ Everywhere
   Esc         back; clears the filter
   q, Ctrl-C   quit; Ctrl-L draws the screen again
 The selected session
-  Enter       attach; Ctrl-] then d comes back
-  o           observe: attach without a keyboard
-  T           take the keyboard from whoever has it
+  Enter       attach; press Ctrl-] and then d to come back
+  o           observe: watch its terminal without typing
+  T           attach, and take over from whoever is typing
   a           answer its question
-  e           explain why it is where it is, or still waits
+  e           explain the choice of its host, or why it is still queued
   l           logs, live
   c           conversation
-  s           shell in its tree
-  r           resume it, if it rests
+  s           open a shell in its working directory
+  r           resume it, if it is not running
   m           move it to another host
-  K           kill it, after a question
+  K           kill it; you are asked to confirm
 The selected host
   Enter       what runs there
 Budgets
@@ -52,7 +56,8 @@ The form for a new session
   Tab ↑ ↓     go to another field
   ← →         choose a project, program or workspace
   Ctrl-U      clear the text
-  Enter       on Start: launch it; in the message: a new line";
+  Enter       on the Start button: launch the session
+              in the Message field: add a line";
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -60,19 +65,21 @@ pub(super) struct State {
     /// Columns and rows of the window.
     pub(super) size: (usize, usize),
     pub(super) data: Data,
-    /// When the data was last known to be current, and the id of the node that confirmed it.
-    pub(super) confirmed: Option<(i64, u64)>,
+    /// The last time (in Unix ms) at which the data was known to be current, and the id of the node (server) that supplied it.
+    /// `None` until the first complete list of runners has arrived.
+    pub(super) last_confirmation: Option<(i64, u64)>,
     /// Why the connection to the cluster is lost; `None` while it works.
     pub(super) connection_error: Option<String>,
     /// The tabs whose data the cluster refuses to show to this user, each with the reason.
-    pub(super) refused: Vec<(Tab, String)>,
+    pub(super) refused_tabs: Vec<(Tab, String)>,
     pub(super) tab: Tab,
     pub(super) filter: String,
     /// Whether typed characters go into `filter`.
     pub(super) is_filtering: bool,
-    /// All runners and sessions, sorted by their [`Group`], such as waiting or failed.
+    /// One item for each session and for each runner without a session, sorted by their [`Group`], such as waiting or failed.
     pub(super) items: Vec<ListItem>,
-    /// The rows that were drawn last. Keys act on these, so an update that the user has not seen cannot change the target of a key.
+    /// The rows that were drawn last. Keys act on these, so an update that the user has not seen cannot change the target of a
+    /// key.
     pub(super) rows: Vec<Row>,
     /// The index of the first visible row.
     pub(super) scroll_offset: usize,
@@ -81,14 +88,15 @@ pub(super) struct State {
     pub(super) notice: Option<Outcome>,
     /// The form for a new session. It keeps its content while its dialog is closed.
     pub(super) form: Form,
-    /// The user has switched the chart from the selected budget's unit to the other one.
+    /// The budgets tab charts spending in the selected budget's unit, dollars or tokens. If this is set, it uses the other unit.
     pub(super) is_chart_unit_switched: bool,
     /// The index in `rows` of the selected row, or of the place where that row was.
     cursor: usize,
-    /// The [`Row::key`] of the selected row. If that row disappears, nothing is selected until the user moves the cursor.
+    /// The identifier ([`Row::key`]) of the selected row. If that row disappears, nothing is selected until the user moves the
+    /// cursor.
     selected: Option<String>,
     /// The id of the node that the dashboard is connected to.
-    node: u64,
+    node_id: u64,
     /// The number of the newest pager (a dialog with scrolling text). Text that arrives for an older pager is dropped.
     last_pager_number: u64,
     /// Whether `items` and `rows` must be rebuilt before the next drawing.
@@ -100,16 +108,17 @@ impl State {
         self.has_updates |= !matches!(message, Message::Text { .. });
         match message {
             Message::Status(status) => self.update_status(*status),
-            Message::Lost(why) => self.connection_error = Some(why),
-            // A new stream of runners begins. Its first part, the snapshot, is the complete list.
-            Message::RunnersBegin => {
-                self.refused.clear();
+            Message::ConnectionLost(why) => self.connection_error = Some(why),
+            // A new stream of updates about runners begins. It starts with a snapshot, which lists all runners.
+            Message::RunnerStreamOpened => {
+                self.refused_tabs.clear();
                 self.data.begin_snapshot();
             }
             Message::Runners(change) => {
                 self.data.update_runners(&change);
                 if change.snapshot_end {
-                    (self.confirmed, self.connection_error) = (Some((self.now_ms, self.node)), None);
+                    (self.last_confirmation, self.connection_error) =
+                        (Some((self.now_ms, self.node_id)), None);
                 }
             }
             Message::Sessions(sessions) => {
@@ -118,6 +127,7 @@ impl State {
             }
             Message::Questions(questions) => self.update_questions(questions),
             Message::Budgets(budgets) => self.data.budgets = budgets.into_iter().map(Rc::new).collect(),
+            // The bill is the recent cost of model usage, by day and project.
             Message::Bill(bill) => self.data.bill = Some(bill),
             Message::Audit(Ok((entries, note))) => {
                 self.data.audit = entries.into_iter().rev().map(Rc::new).collect();
@@ -126,12 +136,12 @@ impl State {
             Message::Audit(Err(problem)) => self.data.audit_note = Some(Err(problem)),
             Message::Projects(projects) => self.form.set_projects(projects),
             Message::Launched(result) => self.on_launched(result),
-            Message::Refused(tab, why) => self.refused.push((tab, why)),
-            Message::Text { pager, replaces, text: more } => match &mut self.dialog {
-                Some(Dialog::Pager { number, text, .. }) if *number == pager && replaces => {
-                    text.replace(more)
+            Message::Refused(tab, why) => self.refused_tabs.push((tab, why)),
+            Message::Text { pager: pager_number, replaces, text: new_text } => match &mut self.dialog {
+                Some(Dialog::Pager { number, text, .. }) if *number == pager_number && replaces => {
+                    text.replace(new_text)
                 }
-                Some(Dialog::Pager { number, text, .. }) if *number == pager => text.append(&more),
+                Some(Dialog::Pager { number, text, .. }) if *number == pager_number => text.append(&new_text),
                 _ => {}
             },
             Message::Question { id, response } => {
@@ -140,18 +150,19 @@ impl State {
                 }
             }
             Message::Answered { id, outcome } => self.on_answered(&id, outcome),
-            Message::Done(outcome) => self.notice = Some(outcome),
+            Message::Notice(outcome) => self.notice = Some(outcome),
         }
     }
 
     fn update_status(&mut self, mut status: GetStatusResponse) {
-        self.node = status.answered_by;
+        self.node_id = status.answered_by;
+        // The data is still current if the node has a Raft quorum, and the stream of runners is working and past its snapshot.
         if status.quorum
             && self.connection_error.is_none()
-            && self.confirmed.is_some()
+            && self.last_confirmation.is_some()
             && !self.data.is_loading_snapshot()
         {
-            self.confirmed = Some((self.now_ms, self.node));
+            self.last_confirmation = Some((self.now_ms, self.node_id));
         }
         // Shorter names come first, so that `host-9` precedes `host-10`.
         status.hosts.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
@@ -164,12 +175,13 @@ impl State {
         self.data.questions =
             questions.into_iter().filter(|question| question.state == "open").map(Rc::new).collect();
         if let Some(Dialog::Question(dialog)) = &mut self.dialog
-            && !matches!(dialog.phase, Phase::Sending | Phase::Gone)
+            && !matches!(dialog.phase, Phase::Sending | Phase::Closed)
             && !self.data.questions.iter().any(|open| open.id == dialog.question.id)
         {
-            dialog.phase = Phase::Gone;
+            dialog.phase = Phase::Closed;
             dialog.problem =
-                "It is no longer open: it was answered elsewhere, or its session moved on.".into();
+                "The question is no longer open: it was answered elsewhere, or its session stopped waiting."
+                    .into();
         }
     }
 
@@ -177,8 +189,9 @@ impl State {
         let is_open = self.data.questions.iter().any(|open| open.id == id);
         match (self.question_dialog(id), outcome) {
             (Some(dialog), Err(problem)) => {
-                dialog.phase = if is_open { Phase::Loaded } else { Phase::Gone };
-                (dialog.problem, dialog.chosen) = (problem, None);
+                // If the question is still open, `Loaded` lets the user answer again.
+                dialog.phase = if is_open { Phase::Loaded } else { Phase::Closed };
+                (dialog.problem, dialog.selected_choice) = (problem, None);
             }
             (Some(_), success) => (self.dialog, self.notice) = (None, Some(success)),
             (None, outcome) => self.notice = Some(outcome),
@@ -190,7 +203,7 @@ impl State {
         match result {
             Ok(launched) => {
                 (self.form, self.notice) = (Form::default(), Some(Ok(launched.notice)));
-                // A user who has left the form is doing something else, and keeps their selection.
+                // Select the new session, unless the user has already left the form to do something else.
                 if is_form_open {
                     self.dialog = None;
                     self.switch_tab(Tab::Sessions, String::new());
@@ -199,9 +212,9 @@ impl State {
             }
             Err(failure) => {
                 if !is_form_open {
-                    self.notice = Some(Err(format!("{} (n opens the form again)", failure.problem)));
+                    self.notice = Some(Err(format!("{} (press n to open the form again)", failure.problem)));
                 }
-                self.form.launch_failed(failure);
+                self.form.handle_launch_failure(failure);
             }
         }
     }
@@ -216,17 +229,17 @@ impl State {
     /// Rebuilds the rows if updates have arrived. Call this right before drawing.
     pub(super) fn refresh(&mut self) {
         if std::mem::take(&mut self.has_updates) {
-            self.items = list::items(&self.data, self.now_ms);
+            self.items = list::build_items(&self.data, self.now_ms);
             self.rebuild_rows();
         }
     }
 
     fn rebuild_rows(&mut self) {
-        self.rows = list::rows(self.tab, &self.data, &self.items, &self.filter);
+        self.rows = list::matching_rows(self.tab, &self.data, &self.items, &self.filter);
         let at = match &self.selected {
             Some(key) => self.rows.iter().position(|row| row.key() == key.as_str()),
             // Select the first row, but only once the complete list has arrived.
-            None => self.confirmed.map(|_| 0),
+            None => self.last_confirmation.map(|_| 0),
         };
         self.cursor = self.cursor.min(self.rows.len().saturating_sub(1));
         if let Some(at) = at {
@@ -262,7 +275,7 @@ impl State {
             self.scroll_offset.min(self.cursor).min(self.rows.len().saturating_sub(height)).max(offset_min);
     }
 
-    pub(super) fn count(&self, group: Group) -> usize {
+    pub(super) fn count_in_group(&self, group: Group) -> usize {
         self.items.partition_point(|item| item.group <= group)
             - self.items.partition_point(|item| item.group < group)
     }
@@ -294,14 +307,14 @@ impl State {
         }
         if self.is_filtering && matches!(key, Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl(_)) {
             let mut filter = std::mem::take(&mut self.filter);
-            edit(&mut filter, key, FIELD_BYTES_MAX);
+            edit_field(&mut filter, key, FIELD_BYTES_MAX);
             self.switch_tab(self.tab, filter);
             return None;
         }
         if let Some(at) = index_after_key(self.cursor, key, page_rows, self.rows.len()) {
             // If the selected row has disappeared, its successor is already under the cursor, so "down" selects that row.
-            let is_next = self.selection().is_none() && at == self.cursor + 1;
-            self.select(if is_next { self.cursor } else { at });
+            let is_step_onto_successor = self.selection().is_none() && at == self.cursor + 1;
+            self.select(if is_step_onto_successor { self.cursor } else { at });
             return None;
         }
         self.handle_command_key(key).unwrap_or_else(|why| {
@@ -313,13 +326,13 @@ impl State {
     /// Handles a key that neither moves the cursor nor edits text. An error is shown to the user as a notice.
     fn handle_command_key(&mut self, key: &Key) -> Result<Option<Effect>, String> {
         let was_filtering = std::mem::take(&mut self.is_filtering);
-        let tab = |at: usize| Tab::ALL[at % Tab::ALL.len()];
+        let tab_at = |at: usize| Tab::ALL[at % Tab::ALL.len()];
         match key {
             Key::Enter if was_filtering => {}
             Key::Char('q') => return Ok(Some(Effect::Quit)),
             Key::Char('?') => {
-                let scrolls_along = false;
-                self.open_pager("keys".into(), Pager::new(HELP_TEXT, scrolls_along));
+                let scrolls_to_new_text = false;
+                self.open_pager("keys".into(), Pager::new(HELP_TEXT, scrolls_to_new_text));
             }
             Key::Char('/') => self.is_filtering = true,
             Key::Esc => {
@@ -327,11 +340,11 @@ impl State {
                 self.rebuild_rows();
             }
             Key::Char(digit @ '1'..='7') => {
-                self.switch_tab(tab(*digit as usize - '1' as usize), String::new())
+                self.switch_tab(tab_at(*digit as usize - '1' as usize), String::new())
             }
-            Key::Tab | Key::Right => self.switch_tab(tab(self.tab as usize + 1), String::new()),
+            Key::Tab | Key::Right => self.switch_tab(tab_at(self.tab as usize + 1), String::new()),
             Key::BackTab | Key::Left => {
-                self.switch_tab(tab(self.tab as usize + Tab::ALL.len() - 1), String::new())
+                self.switch_tab(tab_at(self.tab as usize + Tab::ALL.len() - 1), String::new())
             }
             Key::Char('n') => {
                 let project = match self.selected_row() {
@@ -340,7 +353,7 @@ impl State {
                 };
                 self.form.open(project.as_deref(), &self.data.hosts);
                 self.dialog = Some(Dialog::Launch);
-                return Ok(Some(Effect::ReadProjects));
+                return Ok(Some(Effect::FetchProjects));
             }
             Key::Char('u') if self.tab == Tab::Budgets => self.is_chart_unit_switched ^= true,
             Key::Char('w') => {
@@ -356,74 +369,79 @@ impl State {
         Ok(None)
     }
 
-    /// Explains why there is no question to answer: the cluster's refusal to show the inbox, or else `otherwise`.
-    fn why_no_question(&self, otherwise: &str) -> String {
-        let refusal = self.refused.iter().find(|(tab, _)| *tab == Tab::Inbox);
-        refusal.map_or_else(|| otherwise.to_owned(), |(_, why)| why.clone())
+    /// Explains why there is no question to answer: the cluster's refusal to show the inbox, if any, or else `fallback`.
+    fn why_no_question(&self, fallback: &str) -> String {
+        let refusal = self.refused_tabs.iter().find(|(tab, _)| *tab == Tab::Inbox);
+        refusal.map_or_else(|| fallback.to_owned(), |(_, why)| why.clone())
     }
 
     /// Runs the action of a key on the selected row. `'\n'` stands for Enter, and [`HELP_TEXT`] explains the letters.
     fn act_on_selection(&mut self, letter: char) -> Result<Option<Effect>, String> {
-        let row = self.selected_row().cloned().ok_or("nothing is selected; ↑ or ↓ selects")?;
+        let row = self.selected_row().cloned().ok_or("nothing is selected; press ↑ or ↓ to select a row")?;
         let entry = match (row, letter) {
             (Row::Question(question), '\n' | 'a')
             | (Row::Item(ListItem { question: Some(question), .. }), 'a') => {
                 return Ok(self.open_question(question));
             }
             (Row::Item(item), _) => item.entry,
-            (Row::Question(question), _) => {
-                self.data.runners.get(&question.runner).cloned().ok_or("its runner is gone")?
-            }
+            (Row::Question(question), _) => self
+                .data
+                .runners
+                .get(&question.runner)
+                .cloned()
+                .ok_or("the runner that asked this question is gone")?,
             (Row::Host(host), '\n') => {
                 self.switch_tab(Tab::Sessions, format!("host:{}", host.name));
                 return Ok(None);
             }
             (Row::Audit(entry), '\n') => {
-                let scrolls_along = false;
-                let pager = Pager::new(&list::audit_details(&entry), scrolls_along);
+                let scrolls_to_new_text = false;
+                let pager = Pager::new(&list::audit_details(&entry), scrolls_to_new_text);
                 self.open_pager("audit entry".into(), pager);
                 return Ok(None);
             }
-            _ => return Err("that key is for a session; 1 lists them".into()),
+            _ => return Err("that key acts on a session; press 1 to list the sessions".into()),
         };
         let name = entry.name.as_str();
-        let command =
-            |words: &[&str]| Ok(Some(Effect::Command(words.iter().map(|&word| word.into()).collect())));
+        let run_command =
+            |words: &[&str]| Ok(Some(Effect::RunCommand(words.iter().map(|&word| word.into()).collect())));
         match letter {
-            'a' => {
-                Err(self
-                    .why_no_question(&format!("{name} has no open question; w finds one, Enter attaches")))
-            }
-            'e' => Ok(self.open_pager_for(Content::Explanation, "explain", &entry)),
-            'l' => Ok(self.open_pager_for(Content::Logs, "logs of", &entry)),
+            'a' => Err(self.why_no_question(&format!(
+                "{name} has no open question; press w for the oldest question of any session"
+            ))),
+            'e' => Ok(self.open_pager_for(PagerContent::Explanation, "explain", &entry)),
+            'l' => Ok(self.open_pager_for(PagerContent::Logs, "logs of", &entry)),
             'c' | 's' | 'r' | 'm' if entry.session.is_empty() => {
                 Err(format!("{name} is a plain command, not a session"))
             }
-            'c' => Ok(self.open_pager_for(Content::Conversation, "conversation of", &entry)),
-            's' => command(&["exec", &entry.session]),
+            'c' => Ok(self.open_pager_for(PagerContent::Conversation, "conversation of", &entry)),
+            's' => run_command(&["exec", &entry.session]),
             'r' if entry.is_live => Err(format!("{name} is already live")),
-            // Do not attach: the session may have to wait for a free slot, and the list shows that.
-            'r' => command(&["resume", "--detach", &entry.session]),
+            // Do not attach, because the session might be queued until a host has room. The list shows the session while it
+            // waits.
+            'r' => run_command(&["resume", "--detach", &entry.session]),
             _ if !entry.is_live && entry.session.is_empty() => {
-                Err(format!("{name} has ended; l shows its logs"))
+                Err(format!("{name} has ended; press l to see its logs"))
             }
             _ if !entry.is_live => {
-                Err(format!("{name} is not running; r resumes it, c shows its conversation"))
+                Err(format!("{name} is not running; press r to resume it, or c to see its conversation"))
             }
             'm' => self.choose_host(entry).map(|()| None),
             'K' => {
                 self.dialog = Some(Dialog::Kill(entry));
                 Ok(None)
             }
-            _ if entry.group == Group::Queued => Err(format!("{name} is waiting to start; e explains why")),
-            'o' => command(&["attach", "--observe", name]),
-            'T' => command(&["attach", "--steal", name]),
-            _ => command(&["attach", name]),
+            _ if entry.group == Group::Queued => {
+                Err(format!("{name} is waiting to start; press e to see why"))
+            }
+            'o' => run_command(&["attach", "--observe", name]),
+            'T' => run_command(&["attach", "--steal", name]),
+            _ => run_command(&["attach", name]),
         }
     }
 
     fn open_question(&mut self, question: Rc<Question>) -> Option<Effect> {
-        let effect = Effect::ReadQuestion(question.id.clone());
+        let effect = Effect::FetchQuestion(question.id.clone());
         let is_open = self.data.questions.iter().any(|open| open.id == question.id);
         if is_open {
             self.dialog = Some(Dialog::Question(Box::new(QuestionDialog::new(question))));
@@ -440,11 +458,11 @@ impl State {
         self.last_pager_number
     }
 
-    fn open_pager_for(&mut self, content: Content, title: &str, entry: &Entry) -> Option<Effect> {
-        let scrolls_along = content != Content::Explanation;
-        let text = Pager::new("reading…", scrolls_along);
-        let id = if content == Content::Conversation { &entry.session } else { &entry.runner };
-        Some(Effect::Show {
+    fn open_pager_for(&mut self, content: PagerContent, title: &str, entry: &Entry) -> Option<Effect> {
+        let scrolls_to_new_text = content != PagerContent::Explanation;
+        let text = Pager::new("reading…", scrolls_to_new_text);
+        let id = if content == PagerContent::Conversation { &entry.session } else { &entry.runner };
+        Some(Effect::FetchPagerText {
             pager: self.open_pager(format!("{title} {}", entry.name), text),
             content,
             id: id.clone(),
@@ -454,11 +472,12 @@ impl State {
     /// Opens the dialog in which the user chooses the host to move a session to.
     fn choose_host(&mut self, entry: Rc<Entry>) -> Result<(), String> {
         let mut hosts = self.data.hosts.clone();
+        // A cordoned host takes no new runners.
         hosts.retain(|host| host.state() == HostState::Ready && !host.cordoned && host.name != entry.host);
         if hosts.is_empty() {
-            return Err(format!("no other host is ready for {}; 3 lists the hosts", entry.name));
+            return Err(format!("no other host is ready for {}; press 3 to list the hosts", entry.name));
         }
-        self.dialog = Some(Dialog::Move { entry, hosts, at: 0 });
+        self.dialog = Some(Dialog::Move { entry, hosts, selected: 0 });
         Ok(())
     }
 }

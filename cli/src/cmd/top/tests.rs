@@ -22,7 +22,7 @@ fn set_runners(state: &mut State, names: &[&str]) {
         state: RunnerState::Running.into(),
         ..Default::default()
     };
-    state.update(Message::RunnersBegin);
+    state.update(Message::RunnerStreamOpened);
     let runners = names.iter().map(runner).collect();
     state.update(Message::Runners(WatchRunnersResponse {
         runners,
@@ -69,7 +69,7 @@ fn state_with_question() -> State {
 
 /// Opens the selected runner's question, and lets enough time pass for it to accept an answer.
 fn open_and_read(state: &mut State, id: &str) {
-    assert_eq!(type_keys(state, "a"), [Effect::ReadQuestion(id.into())]);
+    assert_eq!(type_keys(state, "a"), [Effect::FetchQuestion(id.into())]);
     state.update(Message::Question { id: id.into(), response: Err("no host".into()) });
     screen(state, 80, 24);
     state.now_ms += 1000;
@@ -88,7 +88,7 @@ fn an_answer_goes_to_the_question_on_the_screen_however_the_list_moves() {
 }
 
 #[test]
-fn the_next_question_of_a_session_does_not_get_the_answer_to_the_last() {
+fn an_answer_to_a_closed_question_is_not_sent_to_the_next_one() {
     let mut state = state_with_question();
     open_and_read(&mut state, "q1");
     type_keys(&mut state, "1");
@@ -100,12 +100,12 @@ fn the_next_question_of_a_session_does_not_get_the_answer_to_the_last() {
 #[test]
 fn keys_typed_ahead_and_pastes_do_nothing() {
     let mut state = state_with_question();
-    assert_eq!(type_keys(&mut state, "\x1b[200~Ky\x1b[201~a1\r"), [Effect::ReadQuestion("q1".into())]);
+    assert_eq!(type_keys(&mut state, "\x1b[200~Ky\x1b[201~a1\r"), [Effect::FetchQuestion("q1".into())]);
     state.update(Message::Question { id: "q1".into(), response: Err(String::new()) });
     state.now_ms += 1000;
-    assert_eq!(type_keys(&mut state, "1\r"), [], "it has not been drawn");
+    assert_eq!(type_keys(&mut state, "1\r"), [], "the question has not been drawn");
     screen(&mut state, 80, 24);
-    assert_eq!(type_keys(&mut state, "1\r"), [], "it has only just been drawn");
+    assert_eq!(type_keys(&mut state, "1\r"), [], "the question has only just been drawn");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_question_longer_than_the_screen_says_that_there_is_more() {
 }
 
 #[test]
-fn data_without_confirmation_is_marked_stale() {
+fn data_is_marked_stale_when_no_updates_arrive() {
     let mut state = state_with_question();
     state.now_ms += 30_000;
     assert!(screen(&mut state, 80, 24).contains("STALE: 30s old"));
@@ -143,12 +143,15 @@ fn every_view_is_drawn_at_every_size_and_a_tiny_one_takes_no_answer() {
         let mut state = state_with_question();
         type_keys(&mut state, keys);
         state.update(Message::Bill(Ok(Vec::new())));
-        state.update(Message::Lost("a long reason ".repeat(20)));
-        state.update(Message::Done(Err("a long problem ".repeat(20))));
+        state.update(Message::ConnectionLost("a long reason ".repeat(20)));
+        state.update(Message::Notice(Err("a long problem ".repeat(20))));
         for width in [0, 1, 2, 29, 30, 31, 80] {
             for height in [0, 1, 7, 8, 9, 24] {
                 let shown = screen(&mut state, width, height);
-                assert!(width == 0 || height == 0 || shown.starts_with('1'), "who waits: {shown}");
+                assert!(
+                    width == 0 || height == 0 || shown.starts_with('1'),
+                    "no count of waiting sessions: {shown}"
+                );
             }
         }
     }
@@ -160,7 +163,7 @@ fn every_view_is_drawn_at_every_size_and_a_tiny_one_takes_no_answer() {
 
 /// Opens the launch form for a project that runs Claude Code.
 fn open_form(state: &mut State) {
-    assert_eq!(type_keys(state, "n"), [Effect::ReadProjects]);
+    assert_eq!(type_keys(state, "n"), [Effect::FetchProjects]);
     let project = Project { name: "web".into(), command: vec!["claude".into()], ..Default::default() };
     state.update(Message::Projects(Ok(vec![project])));
     screen(state, 80, 24);

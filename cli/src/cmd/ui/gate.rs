@@ -1,9 +1,12 @@
-//! Access control for the local proxy of `stratavore ui`. Every user of this machine and every page in the browser can connect to the
-//! proxy's port, so only a browser that has opened a one-time login link is admitted.
+//! Access control for `stratavore ui`, which runs a local HTTP proxy between the browser and the cluster. Any user of this
+//! machine and any web page can connect to the proxy's port, so the proxy admits only a browser that has opened a one-time login
+//! link.
 //!
-//! The browser exchanges the link for two secrets, a cookie and a key, and must send both with every API request. The cookie alone would
-//! leak: browsers send a cookie of 127.0.0.1 to every port there, including other users' servers. The key is in the page's storage, which
-//! is private to this port. The key alone would not do either: scripts can read it, while they cannot read the cookie.
+//! The browser exchanges the link for two secrets, a cookie and a *key*, and must send both with every API request. The web UI
+//! keeps the key in the browser's storage, which is separate for each port. Neither secret would be safe alone:
+//!
+//! - Browsers send a cookie for 127.0.0.1 to every port on that address, including other users' servers.
+//! - Scripts in the page can read the key, although they cannot read the cookie.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -14,23 +17,29 @@ use http::{StatusCode, header};
 
 use crate::token::{new_secret, sha256};
 
-/// At most this many unused links, and this many admitted browsers, are remembered. The oldest is dropped first.
+/// The maximum length of each list in [`Gate`]. When a list is full, its oldest entry is dropped.
 const SECRETS_MAX: usize = 64;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: StatusCode,
-    /// A machine-readable word.
+    /// An error code for programs, such as `foreign_host`.
     pub(super) reason: &'static str,
     pub(super) message: &'static str,
     /// What the user should do next.
-    pub(super) next: &'static str,
+    pub(super) next_step: &'static str,
 }
 
-const NEW_LINK: &str = "press Enter where `stratavore ui` runs, and open the link that it prints";
+const NEW_LINK_ADVICE: &str =
+    "press Enter in the terminal that runs `stratavore ui`, and open the link that it prints";
 
 const fn unauthenticated(message: &'static str) -> Refusal {
-    Refusal { status: StatusCode::UNAUTHORIZED, reason: "unauthenticated", message, next: NEW_LINK }
+    Refusal {
+        status: StatusCode::UNAUTHORIZED,
+        reason: "unauthenticated",
+        message,
+        next_step: NEW_LINK_ADVICE,
+    }
 }
 
 const fn forbidden(reason: &'static str, message: &'static str) -> Refusal {
@@ -38,7 +47,7 @@ const fn forbidden(reason: &'static str, message: &'static str) -> Refusal {
         status: StatusCode::FORBIDDEN,
         reason,
         message,
-        next: "open the link that `stratavore ui` prints",
+        next_step: "open the link that `stratavore ui` prints",
     }
 }
 
@@ -47,6 +56,7 @@ const fn forbidden(reason: &'static str, message: &'static str) -> Refusal {
 pub(super) struct Gate {
     /// The proxy's port.
     port: u16,
+    /// The hash of the secret of each unused link.
     links: RefCell<VecDeque<[u8; 32]>>,
     /// The hash of `COOKIE.KEY` for each admitted browser.
     browsers: RefCell<VecDeque<[u8; 32]>>,
@@ -61,7 +71,7 @@ fn insert_secret(list: &RefCell<VecDeque<[u8; 32]>>, secret: &str) {
 /// Removes a secret from the list, and returns whether it was in it.
 fn remove_secret(list: &RefCell<VecDeque<[u8; 32]>>, secret: &str) -> bool {
     let (mut list, hash) = (list.borrow_mut(), sha256(secret));
-    list.iter().position(|kept| *kept == hash).and_then(|at| list.remove(at)).is_some()
+    list.iter().position(|stored| *stored == hash).and_then(|at| list.remove(at)).is_some()
 }
 
 fn header_text(parts: &Parts, name: impl header::AsHeaderName) -> &str {
@@ -80,22 +90,22 @@ impl Gate {
         format!("http://127.0.0.1:{}/#login={secret}", self.port)
     }
 
-    /// Refuses other host names, because any site can point its DNS name at 127.0.0.1. The port is not checked: it may differ behind `ssh
-    /// -L`.
+    /// Refuses a request unless its `Host` header names 127.0.0.1 or localhost. Otherwise any web site could reach the proxy by
+    /// pointing its own DNS name at 127.0.0.1. The port is not checked, because SSH port forwarding can change it.
     pub(super) fn check_host(parts: &Parts) -> Result<(), Refusal> {
         let host = header_text(parts, header::HOST).parse::<http::uri::Authority>();
         if host.is_ok_and(|host| matches!(host.host(), "127.0.0.1" | "localhost")) {
             return Ok(());
         }
-        Err(forbidden("foreign_host", "this server does not go by that name"))
+        Err(forbidden("foreign_host", "this server accepts only the host names 127.0.0.1 and localhost"))
     }
 
     /// Refuses requests that a page of another origin has caused.
     pub(super) fn check_origin(parts: &Parts) -> Result<(), Refusal> {
         let own_origin = format!("http://{}", header_text(parts, header::HOST));
-        let is_own =
+        let is_own_origin =
             parts.headers.get(header::ORIGIN).is_none_or(|origin| origin.as_bytes() == own_origin.as_bytes());
-        if is_own && matches!(header_text(parts, "sec-fetch-site"), "" | "same-origin" | "none") {
+        if is_own_origin && matches!(header_text(parts, "sec-fetch-site"), "" | "same-origin" | "none") {
             return Ok(());
         }
         Err(forbidden("foreign_origin", "pages of other sites may not call this API"))
@@ -103,7 +113,8 @@ impl Gate {
 
     /// Exchanges a link's secret for credentials. Returns the value of the `Set-Cookie` header, and the key.
     pub(super) fn login(&self, secret: &str, client: SocketAddr) -> Result<(String, String), Refusal> {
-        // The link is a command-line argument of the browser, so another user could read it in the process list and use it first.
+        // The link is passed to the browser as a command-line argument, so another user could read it in the process list and
+        // open it first.
         if is_from_another_user(client.port(), self.port) {
             return Err(forbidden("foreign_user", "this page is for the user who started `stratavore ui`"));
         }
@@ -115,7 +126,8 @@ impl Gate {
         Ok((format!("stratavore-{}={cookie}; Path=/; HttpOnly; SameSite=Strict", self.port), key))
     }
 
-    /// The credentials in a request, as `COOKIE.KEY`. The key may be in the query, because a WebSocket cannot set headers.
+    /// The credentials in a request, as `COOKIE.KEY`. The key is accepted in the URL's query as well as in a header, because a
+    /// page cannot set headers on a WebSocket request.
     fn credentials(&self, parts: &Parts) -> String {
         let name = format!("stratavore-{}=", self.port);
         let cookie =
@@ -139,20 +151,27 @@ impl Gate {
     }
 }
 
-/// Whether another Unix user owns the client socket of the connection between these two local ports. Only Linux reveals this. Root is
-/// accepted: port forwarders run as root, and root can read the user's certificate anyway.
-fn is_from_another_user(from: u16, to: u16) -> bool {
+/// Whether another Unix user owns the client socket of the local connection between these two ports. This can be determined only
+/// on Linux; elsewhere the result is false. Root does not count as another user: port forwarders run as root, and root can read
+/// the user's client certificate for the cluster anyway.
+fn is_from_another_user(client_port: u16, server_port: u16) -> bool {
     let own_uid = rustix::process::geteuid().as_raw();
     let tables =
         ["/proc/net/tcp", "/proc/net/tcp6"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
-    tables.iter().flat_map(|table| owners(table, from, to)).any(|owner| owner != own_uid && owner != 0)
+    tables
+        .iter()
+        .flat_map(|table| socket_owners(table, client_port, server_port))
+        .any(|owner| owner != own_uid && owner != 0)
 }
 
-/// The user ids of the sockets from port `from` to port `to`, in a table with the format of `/proc/net/tcp`.
-fn owners(table: &str, from: u16, to: u16) -> impl Iterator<Item = u32> {
-    let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
+/// The user ids that own the sockets with the local port `client_port` and the remote port `server_port`. `table` has the format
+/// of `/proc/net/tcp`.
+fn socket_owners(table: &str, client_port: u16, server_port: u16) -> impl Iterator<Item = u32> {
+    let (local_suffix, remote_suffix) = (format!(":{client_port:04X}"), format!(":{server_port:04X}"));
     table.lines().filter_map(move |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [_, local, remote, _, _, _, _, owner, ..] if local.ends_with(&from) && remote.ends_with(&to) => {
+        [_, local, remote, _, _, _, _, owner, ..]
+            if local.ends_with(&local_suffix) && remote.ends_with(&remote_suffix) =>
+        {
             owner.parse().ok()
         }
         _ => None,
@@ -168,6 +187,6 @@ mod tests {
         let table = "sl local_address rem_address st tx_queue rx_queue tr tm->when retrnsmt uid timeout inode\n\
                      0: 0100007F:1F90 0100007F:C000 01 00000000:00000000 00:00000000 00000000 1000 0 1\n\
                      1: 0100007F:C000 0100007F:1F90 01 00000000:00000000 00:00000000 00000000 1001 0 2\n";
-        assert_eq!(owners(table, 0xC000, 8080).collect::<Vec<_>>(), [1001]);
+        assert_eq!(socket_owners(table, 0xC000, 8080).collect::<Vec<_>>(), [1001]);
     }
 }

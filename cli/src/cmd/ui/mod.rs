@@ -1,5 +1,5 @@
-//! `stratavore ui`: opens the cluster's web page in a browser. The browser has no client certificate, so this command runs a proxy on
-//! 127.0.0.1 that forwards its requests with the user's certificate.
+//! `stratavore ui`: opens the cluster's web page in a browser. The browser has no client certificate, so this command runs a
+//! proxy on 127.0.0.1 that forwards the browser's requests with the user's certificate.
 
 mod gate;
 mod phone;
@@ -24,28 +24,29 @@ use self::proxy::Proxy;
 use crate::app::App;
 use crate::args::Output;
 use crate::errors::{Exit, Failure, Result};
-use crate::session::cannot;
+use crate::session::failed_to;
 use crate::view::json::{self, Object};
 use crate::{client, view};
 
-/// The maximum number of HTTP connections; further ones wait to be accepted. A browser opens about six, and WebSockets do not count.
+/// The maximum number of HTTP connections; further ones wait to be accepted. A browser opens about six. A connection no longer
+/// counts once it is upgraded to a WebSocket.
 const CONNECTIONS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UiArgs {
-    /// Show a QR code that admits one telephone, once, with your roles.
+    /// Show a QR code for logging in from a phone. The phone gets your roles. The code works only once.
     #[arg(long, conflicts_with_all = ["port", "no_open", "files"])]
     phone: bool,
-    /// What `users devices` calls that telephone (default phone).
+    /// The name under which `stratavore users devices` lists that phone (default: phone).
     #[arg(long, requires = "phone")]
     name: Option<String>,
     /// The port on 127.0.0.1 (default: any free one).
     #[arg(long)]
     port: Option<u16>,
-    /// Only print the link; start no browser.
+    /// Only print the link, without starting a browser.
     #[arg(long)]
     no_open: bool,
-    /// Take the page's files from this directory, to try changes to them.
+    /// Serve the page's HTML, scripts and styles from this directory, to test changes to them.
     #[arg(long, value_name = "DIR", hide = true)]
     files: Option<PathBuf>,
 }
@@ -55,16 +56,16 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     if args.phone {
         return phone::run(app, args.name.as_deref().unwrap_or("phone")).await;
     }
-    // Make one call first, because an unreachable or outdated cluster is easier to explain here than in a browser. A node without a
-    // quorum answers `Unavailable`. That counts as success, since the page is still useful then.
+    // Make a test call first, because an unreachable or outdated cluster is easier to explain here than in a browser. If a node
+    // itself answers `Unavailable`, it has no quorum. That counts as success, since the page is useful even without a quorum.
     let client = app.client()?;
-    let call = async |channel| match client::users(channel).list_devices(ListDevicesRequest {}).await {
-        Err(status) if client::is_reply(&status) && status.code() == tonic::Code::Unavailable => {
+    let test_call = async |channel| match client::users(channel).list_devices(ListDevicesRequest {}).await {
+        Err(status) if client::is_from_node(&status) && status.code() == tonic::Code::Unavailable => {
             Ok(tonic::Response::new(()))
         }
         answer => answer.map(|answer| answer.map(drop)),
     };
-    client.read("open the page", call).await?;
+    client.read("open the page", test_call).await?;
     let listener =
         TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or(0))).await.map_err(|error| {
             Failure::new(Exit::Conflict, "cannot listen on this machine")
@@ -72,10 +73,13 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
                 .next("choose another --port")
         })?;
     let websocket_dialer = app.target()?.dialer()?.with_protocol(stratavore_certs::tls::ALPN_HTTP1);
+    // The gate is the proxy's access control. It remembers the valid login links and the browsers that have logged in.
     let proxy =
         Proxy { client, websocket_dialer, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
     let link = show_link(app, &proxy.gate)?;
-    view::print_message("the link admits one browser; Enter prints another, Ctrl-C ends the page");
+    view::print_message(
+        "the link works for one browser; Enter prints another link, and Ctrl-C stops serving the page",
+    );
     if !args.no_open {
         open_browser(&link);
     }
@@ -83,8 +87,8 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                let (stream, from) = accepted.map_err(cannot("accept a connection"))?;
-                connections.push(proxy.handle_connection(stream, from));
+                let (stream, peer_address) = accepted.map_err(failed_to("accept a connection"))?;
+                connections.push(proxy.handle_connection(stream, peer_address));
             }
             Some(()) = connections.next() => {}
             Some(()) = enter_presses.recv() => drop(show_link(app, &proxy.gate)?),
@@ -92,7 +96,7 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     }
 }
 
-/// Prints a new link that admits one browser, and returns it. `gate` keeps the valid links and the admitted browsers.
+/// Prints a new link with which one browser can log in, and returns the link.
 fn show_link(app: &App, gate: &Gate) -> Result<String> {
     let url = gate.new_link();
     match app.output() {
@@ -102,7 +106,8 @@ fn show_link(app: &App, gate: &Gate) -> Result<String> {
     Ok(url)
 }
 
-/// Opens the link in a browser if there is a graphical display. Without one, `xdg-open` would start a text browser in this terminal.
+/// Opens the link in a browser if there is a graphical display. Without a display, `xdg-open` would start a text browser in this
+/// terminal.
 fn open_browser(link: &str) {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let program = match cfg!(target_os = "macos") {
@@ -110,7 +115,8 @@ fn open_browser(link: &str) {
         false if is_set("DISPLAY") || is_set("WAYLAND_DISPLAY") => "xdg-open",
         false => {
             return view::print_message(
-                "no screen here: from another machine, forward the link's port with ssh -L PORT:127.0.0.1:PORT",
+                "there is no graphical display; to open the link on another machine, run `ssh -L PORT:127.0.0.1:PORT THIS_HOST` \
+                 there, with the link's port as PORT",
             );
         }
     };

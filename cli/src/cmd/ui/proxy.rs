@@ -1,5 +1,6 @@
-//! The local proxy of `stratavore ui`, which forwards a browser's requests to a node. Ordinary requests share this program's connection
-//! to the cluster, and are sent again through the next node if that connection breaks. Each WebSocket gets its own connection.
+//! The local proxy of `stratavore ui`, which forwards a browser's requests for the web UI to a node. Ordinary requests share the
+//! CLI's connection to the cluster, and are sent again through the next node if that connection breaks. Each WebSocket gets its
+//! own connection.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,7 +29,8 @@ type Response = http::Response<Body>;
 
 /// The maximum size of a request body. Nodes have the same limit.
 const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// How long a request is retried: long enough for a node to restart, or for a switch to the next node.
+/// How long a request is retried, and how long opening a WebSocket can take. This is long enough for a node to restart, or for a
+/// switch to the next node.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -41,19 +43,19 @@ const UNREACHABLE: Refusal = Refusal {
     status: StatusCode::SERVICE_UNAVAILABLE,
     reason: "unreachable",
     message: "no node of the cluster answers",
-    next: "wait a moment, or run `stratavore doctor`",
+    next_step: "wait a moment, or run `stratavore doctor`",
 };
-const IDENTITY_REMOVED: Refusal = Refusal {
+const CERTIFICATE_REJECTED: Refusal = Refusal {
     status: StatusCode::UNAUTHORIZED,
     reason: "identity_removed",
     message: "the cluster does not accept your certificate",
-    next: "`stratavore status` says why",
+    next_step: "run `stratavore status` to see why",
 };
 const TOO_LARGE: Refusal = Refusal {
     status: StatusCode::PAYLOAD_TOO_LARGE,
     reason: "bad_argument",
     message: "the request is larger than 2 MiB",
-    next: "send less",
+    next_step: "send a smaller request",
 };
 
 #[derive(Debug)]
@@ -61,9 +63,9 @@ pub(super) struct Proxy<'a> {
     pub(super) client: &'a Client,
     /// Opens the HTTP/1.1 connections that WebSockets need.
     pub(super) websocket_dialer: Dialer,
-    /// Decides which browsers may use the proxy.
+    /// Decides which browsers are allowed to use the proxy.
     pub(super) gate: Gate,
-    /// With `--files`, the directory that the page's files are served from.
+    /// With `--files`, the directory that the web UI's static files are served from.
     pub(super) files: Option<PathBuf>,
 }
 
@@ -74,7 +76,7 @@ fn uncached_response(media_type: &'static str, bytes: impl Into<Bytes>) -> Respo
     response
 }
 
-fn refusal_response(Refusal { status, reason, message, next }: Refusal) -> Response {
+fn refusal_response(Refusal { status, reason, message, next_step: next }: Refusal) -> Response {
     let code = match status {
         StatusCode::UNAUTHORIZED => "UNAUTHENTICATED",
         StatusCode::FORBIDDEN => "PERMISSION_DENIED",
@@ -87,7 +89,7 @@ fn refusal_response(Refusal { status, reason, message, next }: Refusal) -> Respo
     response
 }
 
-/// Builds the request for the node, with only the named headers.
+/// Builds the request for the node, with only those headers that are listed in `headers`.
 fn forwarded_request<B>(parts: &Parts, headers: &[&'static str], body: B) -> Request<B> {
     let mut request = Request::new(body);
     *request.method_mut() = parts.method.clone();
@@ -101,11 +103,13 @@ fn forwarded_request<B>(parts: &Parts, headers: &[&'static str], body: B) -> Req
 }
 
 impl Proxy<'_> {
-    pub(super) async fn handle_connection(&self, stream: TcpStream, from: SocketAddr) {
+    pub(super) async fn handle_connection(&self, stream: TcpStream, browser_address: SocketAddr) {
         stream.set_nodelay(true).ok();
         let service = service_fn(move |request| async move {
             Ok::<_, Infallible>(
-                Box::pin(self.handle_request(request, from)).await.unwrap_or_else(refusal_response),
+                Box::pin(self.handle_request(request, browser_address))
+                    .await
+                    .unwrap_or_else(refusal_response),
             )
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
@@ -116,29 +120,34 @@ impl Proxy<'_> {
     async fn handle_request(
         &self,
         request: Request<Incoming>,
-        from: SocketAddr,
+        browser_address: SocketAddr,
     ) -> Result<Response, Refusal> {
         let (mut parts, body) = request.into_parts();
+        // The `Host` header must name 127.0.0.1 or localhost, which prevents DNS rebinding.
         Gate::check_host(&parts)?;
-        if matches!(parts.method, Method::GET | Method::HEAD) && is_file(parts.uri.path()) {
-            // The node is asked even with `--files`, because its response has the content security policy.
+        if matches!(parts.method, Method::GET | Method::HEAD) && is_static_file(parts.uri.path()) {
+            // Even if the file is served from the `--files` directory, the content security policy comes from the node's
+            // response.
             let node_response = self.forward(&parts, Bytes::new()).await?;
             return Ok(self
                 .files
                 .as_ref()
-                .and_then(|files| from_directory(files, &parts, &node_response))
+                .and_then(|files| serve_from_directory(files, &parts, &node_response))
                 .unwrap_or(node_response));
         }
         Gate::check_origin(&parts)?;
         let is_login = parts.method == Method::POST && parts.uri.path() == "/api/v1/login";
         if !is_login {
+            // A browser is *admitted* once it has logged in.
             self.gate.check_admitted(&parts)?;
         }
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|_| TOO_LARGE)?.to_bytes();
         if is_login {
             let login: Value = serde_json::from_slice(&body).unwrap_or_default();
-            // The secret of the login link is exchanged for a cookie and a key. The browser must send both with every API request.
-            let (cookie, key) = self.gate.login(login["secret"].as_str().unwrap_or_default(), from)?;
+            // `stratavore ui` prints a login link that contains a secret. Here that secret is exchanged for two credentials, a
+            // cookie and a key. The browser must send both with every API request.
+            let (cookie, key) =
+                self.gate.login(login["secret"].as_str().unwrap_or_default(), browser_address)?;
             let mut response = uncached_response("application/json", json!({ "key": key }).to_string());
             response.headers_mut().extend(cookie.parse().map(|cookie| (header::SET_COOKIE, cookie)));
             return Ok(response);
@@ -148,7 +157,7 @@ impl Proxy<'_> {
             return Ok(uncached_response("application/json", "{}"));
         }
         if parts.headers.contains_key(header::UPGRADE) {
-            return tokio::time::timeout(TIMEOUT, self.upgrade(parts))
+            return tokio::time::timeout(TIMEOUT, self.open_websocket(parts))
                 .await
                 .ok()
                 .flatten()
@@ -169,7 +178,8 @@ impl Proxy<'_> {
                 .await;
             answer.map(tonic::Response::new).map_err(|error| Status::from_error(error.into()))
         };
-        // The timeout counts from the first failure, because a long-polling request may have been open for a long time before that.
+        // The timeout counts from the first failure, because a long-polling request may have been open for a long time before
+        // that.
         let mut failed_at = None;
         loop {
             match self.client.attempt_once(&send).await {
@@ -180,7 +190,8 @@ impl Proxy<'_> {
                     }
                     return Ok(response);
                 }
-                Err(AttemptError::Fatal(_)) => return Err(IDENTITY_REMOVED),
+                // A fatal error means that TLS rejected a certificate, so retrying would not help.
+                Err(AttemptError::Fatal(_)) => return Err(CERTIFICATE_REJECTED),
                 Err(_) if failed_at.get_or_insert_with(Instant::now).elapsed() > TIMEOUT => {
                     return Err(UNREACHABLE);
                 }
@@ -189,8 +200,9 @@ impl Proxy<'_> {
         }
     }
 
-    /// Opens a WebSocket to a node, and joins it to the browser's connection. Returns the node's response, or `None` on a failure.
-    async fn upgrade(&self, mut parts: Parts) -> Option<Response> {
+    /// Opens a WebSocket to a node, and joins it to the browser's connection. Returns the node's response, or `None` on a
+    /// failure.
+    async fn open_websocket(&self, mut parts: Parts) -> Option<Response> {
         let stream = self.websocket_dialer.dial(self.client.first_endpoint()).await.ok()?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
@@ -210,8 +222,9 @@ impl Proxy<'_> {
     }
 }
 
-/// Whether the path can only name a static file of the page. Such files are served without a login, so any unusual path returns false.
-fn is_file(path: &str) -> bool {
+/// Whether the path certainly names a static file of the web UI. Such files are served without a login, so the result is false
+/// for any unusual path.
+fn is_static_file(path: &str) -> bool {
     let is_plain = |name: &str| {
         !name.starts_with('.')
             && !name.is_empty()
@@ -223,7 +236,7 @@ fn is_file(path: &str) -> bool {
 }
 
 /// Serves a file from the `--files` directory, with the content security policy that the node sent for the same path.
-fn from_directory(directory: &Path, parts: &Parts, node_response: &Response) -> Option<Response> {
+fn serve_from_directory(directory: &Path, parts: &Parts, node_response: &Response) -> Option<Response> {
     let name = parts.uri.path().strip_prefix('/').filter(|name| !name.is_empty()).unwrap_or("index.html");
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
@@ -244,11 +257,11 @@ mod tests {
 
     #[test]
     fn paths_to_the_api_or_out_of_the_directory_are_not_files() {
-        assert!(["/", "/app.js", "/fonts/a-b.woff2"].into_iter().all(is_file));
+        assert!(["/", "/app.js", "/fonts/a-b.woff2"].into_iter().all(is_static_file));
         for path in
             ["/api/v1/whoami", "//api/v1/whoami", "/./api/v1/whoami", "/a/../b", "/%61pi/v1/whoami", "*"]
         {
-            assert!(!is_file(path), "{path}");
+            assert!(!is_static_file(path), "{path}");
         }
     }
 }

@@ -1,10 +1,15 @@
-//! Computes the bytes that `stratavore attach` writes to the user's terminal. Its inputs are snapshots (full pictures of the runner's
-//! screen), the runner's output, and overlays that cover the last rows. It does no I/O.
+//! Computes the bytes that `stratavore attach` writes to the user's terminal. That command connects the terminal to a *runner*, a
+//! program that the cluster runs on a host. The inputs are the runner's output, snapshots (full pictures of the runner's screen),
+//! and an *overlay* (text that covers the last rows). This module does no I/O.
 //!
-//! A terminal emulator, the mirror, keeps a copy of the runner's screen. If the user's window has the same size, the output is passed
-//! through, and the mirror is needed only to restore the rows under an overlay and to undo modes on detach. The user who types is
-//! called the driver. The sizes always match for the driver, because the runner's terminal follows their window. For an observer with
-//! another window size, the visible part is painted from the mirror.
+//! A terminal emulator, the *mirror*, keeps a copy of the runner's screen. There are two ways to show that screen:
+//!
+//! - *Pass-through*: if the user's window has the same size as the runner's screen, the output is forwarded to the terminal. The
+//!   mirror is needed only to restore the rows under an overlay, and to undo the runner's terminal settings on detach.
+//! - *Painting*: if the sizes differ, the part of the screen that fits in the window (the *viewport*) is drawn from the mirror.
+//!
+//! Several users can be attached, but only one, the *driver*, can type. The driver always gets pass-through, because the runner's
+//! terminal is resized to match the driver's window.
 
 use stratavore_screen::{DEFAULT_SIZE, ERASE, Position, Screen, Size};
 
@@ -12,33 +17,38 @@ use super::queries::QueryFilter;
 use super::raw::{self, TerminalState};
 
 /// Output is fed to the mirror in pieces of this size, so that one piece cannot overflow the mirror's scrollback.
-const FEED_BYTES: usize = 1024;
+const FEED_CHUNK_BYTES: usize = 1024;
 
-/// While painting, lines that scroll off the screen are buffered until the next frame. This much of them forces a frame.
+/// While painting, lines that scroll off the screen are buffered until the next call of [`Display::paint`]. If the buffer exceeds
+/// this size, the viewport is painted at once.
 const SCROLLED_BYTES_MAX: usize = 256 * 1024;
 
-/// The state of the user's terminal during an attachment.
+/// The state of the user's terminal while it is attached to a runner.
 #[derive(Debug)]
 pub(crate) struct Display {
     mirror: Screen,
-    /// Removes terminal queries, such as the one for the cursor position, from output that is passed through.
+    /// Removes terminal queries, such as a request for the cursor position, from output that is passed through. The runner's host
+    /// answers such queries itself, or sends them to the driver separately (see [`Self::queue_query`]).
     filter: QueryFilter,
     /// The size of the user's window, if it is known.
     window: Option<Size>,
     is_driver: bool,
-    /// The first snapshot has been drawn.
-    drawn: bool,
+    /// Whether the first snapshot has arrived.
+    has_snapshot: bool,
     /// Set while the screen is painted from the mirror; `None` while output is passed through.
     viewport: Option<Viewport>,
     /// The text over the last rows: `notice` if there is one, and otherwise `question`.
     overlay: String,
+    /// A one-line message from `stratavore attach` itself, or an empty string.
     notice: String,
+    /// A question that the coding agent in the runner asks the user, or an empty string.
     question: String,
-    /// The overlay is currently drawn on top of output that was passed through.
-    covered: bool,
-    /// The window was resized, and the terminal may have rewrapped its lines differently from the mirror.
-    may_differ_from_mirror: bool,
-    /// Queries for the terminal. They are held back while the output is in the middle of an escape sequence or a character.
+    /// Whether the overlay is currently drawn on top of output that was passed through.
+    is_overlay_drawn: bool,
+    /// Set when the window is resized, because the terminal might then have rewrapped its lines differently from the mirror.
+    might_differ_from_mirror: bool,
+    /// The queries from [`Self::queue_query`]. They are held back while the runner's output is in the middle of an escape
+    /// sequence or a UTF-8 character.
     queries: Vec<u8>,
     /// The bytes that wait for [`Self::take_output`].
     out: Vec<u8>,
@@ -50,9 +60,9 @@ struct Viewport {
     /// The position on the runner's screen that appears in the window's top left corner.
     corner: Position,
     /// Lines waiting to be written to the terminal's scrollback.
-    scrolled: Vec<u8>,
+    scrolled_lines: Vec<u8>,
     /// Whether the terminal shows the current state of the mirror and the overlay.
-    painted: bool,
+    is_up_to_date: bool,
 }
 
 impl Display {
@@ -62,13 +72,13 @@ impl Display {
             filter: QueryFilter::default(),
             window: None,
             is_driver: false,
-            drawn: false,
+            has_snapshot: false,
             viewport: None,
             overlay: String::new(),
             notice: String::new(),
             question: String::new(),
-            covered: false,
-            may_differ_from_mirror: false,
+            is_overlay_drawn: false,
+            might_differ_from_mirror: false,
             queries: Vec::new(),
             out: Vec::new(),
         }
@@ -83,101 +93,106 @@ impl Display {
     }
 
     /// The size of the runner's screen, once it is known.
-    pub(crate) fn size(&self) -> Option<Size> {
-        self.drawn.then(|| self.mirror.size())
+    pub(crate) fn runner_screen_size(&self) -> Option<Size> {
+        self.has_snapshot.then(|| self.mirror.size())
     }
 
     /// Whether the cursor is in the last row, which an overlay would cover.
-    pub(crate) fn is_on_last_row(&self) -> bool {
+    pub(crate) fn is_cursor_on_last_row(&self) -> bool {
         self.mirror.cursor().row + 1 == self.mirror.size().rows
     }
 
     /// Sets the size of the user's window, and whether this user is the driver.
-    pub(crate) fn fit(&mut self, window: Option<Size>, is_driver: bool) {
+    pub(crate) fn set_window(&mut self, window: Option<Size>, is_driver: bool) {
         let resized = std::mem::replace(&mut self.window, window) != window;
         self.is_driver = is_driver;
-        if !self.drawn {
+        if !self.has_snapshot {
             return;
         }
-        self.may_differ_from_mirror |= resized;
+        self.might_differ_from_mirror |= resized;
         if let Some(window) = window.filter(|_| is_driver) {
             self.mirror.resize(window);
         }
         let had_viewport = self.viewport.is_some();
-        self.choose_mode(self.mirror.size());
-        if self.viewport.is_none() && (had_viewport || (resized && self.covered)) {
+        self.choose_pass_through_or_painting(self.mirror.size());
+        if self.viewport.is_none() && (had_viewport || (resized && self.is_overlay_drawn)) {
             self.redraw();
         }
     }
 
-    /// Decides whether a runner's screen of this size is passed through or painted.
-    fn choose_mode(&mut self, size: Size) {
-        self.write_scrolled();
+    /// Chooses between pass-through and painting. `size` is the size of the runner's screen.
+    fn choose_pass_through_or_painting(&mut self, size: Size) {
+        self.flush_scrolled_lines();
         if self.is_driver || self.window.is_none_or(|window| window == size) {
             self.viewport = None;
             return;
         }
         if self.viewport.is_none() {
-            // Painting begins, so undo the modes that the output has set while it was passed through.
-            self.out.extend(self.mirror.undo());
-            self.out.extend(raw::reset_modes());
+            // Painting begins, so undo the terminal settings that the runner made during pass-through.
+            self.out.extend(self.mirror.undo_settings());
+            self.out.extend(raw::mode_reset_sequence());
             self.mirror.clear_scrollback();
-            self.covered = false;
+            self.is_overlay_drawn = false;
         }
-        self.viewport.get_or_insert_default().painted = false;
+        self.viewport.get_or_insert_default().is_up_to_date = false;
     }
 
-    /// Draws a snapshot. Further pieces of a large one go to [`Self::output`]. Before the first snapshot, the terminal's current content
-    /// and then `scrollback` are moved into the terminal's scrollback.
-    pub(crate) fn snapshot(&mut self, data: &[u8], size: Size, scrollback: &[u8]) {
-        if !std::mem::replace(&mut self.drawn, true) {
-            self.scroll_away(scrollback);
+    /// Draws a snapshot. If a snapshot arrives in several pieces, `data` is the first piece, and the caller passes the others to
+    /// [`Self::feed_output`].
+    ///
+    /// `scrollback` holds the lines that have scrolled off the runner's screen, and is used only with the first snapshot. The
+    /// terminal's current content, followed by these lines, is then moved into the terminal's own scrollback.
+    pub(crate) fn apply_snapshot(&mut self, data: &[u8], size: Size, scrollback: &[u8]) {
+        if !std::mem::replace(&mut self.has_snapshot, true) {
+            self.push_into_scrollback(scrollback);
         }
-        self.choose_mode(size);
+        self.choose_pass_through_or_painting(size);
         self.mirror.resize(size);
         self.mirror.clear_scrollback();
-        (self.filter, self.covered, self.may_differ_from_mirror) = (QueryFilter::default(), false, false);
-        self.output(data);
-        // The window has changed while the snapshot was in flight.
+        (self.filter, self.is_overlay_drawn, self.might_differ_from_mirror) =
+            (QueryFilter::default(), false, false);
+        self.feed_output(data);
+        // If the driver's window was resized after the snapshot was taken, the mirror must follow the window.
         if let Some(window) = self.window.filter(|window| self.is_driver && *window != size) {
             self.mirror.resize(window);
-            self.may_differ_from_mirror = true;
+            self.might_differ_from_mirror = true;
         }
     }
 
-    /// Marks skipped output: writes `text` below the output so far, and scrolls both into the scrollback before the next snapshot
-    /// replaces the screen. The alternate screen has no scrollback, so it needs no mark.
+    /// Shows the user that some of the runner's output was skipped. Writes `text` below the output so far, and scrolls both into
+    /// the scrollback, so that the next snapshot does not overwrite them. Does nothing on the alternate screen, which has no
+    /// scrollback.
     pub(crate) fn mark_gap(&mut self, text: &str) {
         if !self.mirror.is_alternate() {
             let row = self.mirror.cursor().row + 1;
-            let away = "\n".repeat(self.mirror.size().rows.into());
-            // Reset origin mode, scroll region, character set and colours. Then erase everything below the cursor's row, write `text`
-            // in reverse video, and scroll it off the screen with the newlines in `away`.
+            let newlines = "\n".repeat(self.mirror.size().rows.into());
+            // Reset origin mode, scroll region, character set and colours. Then erase everything below the cursor's row, write
+            // `text` in reverse video, and scroll it off the screen with `newlines`.
             let line =
-                format!("\x1b[?6l\x1b[r\x1b(B\x0f\x1b[m\x1b[{row}H\n\x1b[J\x1b[7m {text} \x1b[m\r{away}");
-            self.output(line.as_bytes());
+                format!("\x1b[?6l\x1b[r\x1b(B\x0f\x1b[m\x1b[{row}H\n\x1b[J\x1b[7m {text} \x1b[m\r{newlines}");
+            self.feed_output(line.as_bytes());
         }
     }
 
     /// Processes output of the runner.
-    pub(crate) fn output(&mut self, data: &[u8]) {
+    pub(crate) fn feed_output(&mut self, data: &[u8]) {
         let Some(viewport) = &mut self.viewport else {
-            self.uncover();
+            self.erase_overlay();
             self.mirror.feed(data);
             return self.filter.push(data, &mut self.out);
         };
-        viewport.painted = false;
-        for piece in data.chunks(FEED_BYTES) {
+        viewport.is_up_to_date = false;
+        for piece in data.chunks(FEED_CHUNK_BYTES) {
             self.mirror.feed(piece);
-            viewport.scrolled.extend(self.mirror.scrollback());
+            viewport.scrolled_lines.extend(self.mirror.scrollback());
             self.mirror.clear_scrollback();
         }
-        if viewport.scrolled.len() > SCROLLED_BYTES_MAX {
+        if viewport.scrolled_lines.len() > SCROLLED_BYTES_MAX {
             self.paint();
         }
     }
 
-    /// Queues a query for the user's terminal.
+    /// Queues a terminal query that the runner's host wants the user's terminal to answer.
     pub(crate) fn queue_query(&mut self, query: &[u8]) {
         self.queries.extend_from_slice(query);
     }
@@ -188,7 +203,7 @@ impl Display {
         self.update_overlay();
     }
 
-    /// Shows an agent's question in the last rows whenever there is no notice.
+    /// Shows a coding agent's question in the last rows whenever there is no notice.
     pub(crate) fn set_question(&mut self, lines: &str) {
         lines.clone_into(&mut self.question);
         self.update_overlay();
@@ -203,80 +218,89 @@ impl Display {
         if self.overlay == text {
             return;
         }
-        self.uncover();
+        self.erase_overlay();
         self.overlay = text;
         if let Some(viewport) = &mut self.viewport {
-            viewport.painted = false;
+            viewport.is_up_to_date = false;
         }
         self.paint();
     }
 
     /// Whether [`Self::paint`] has something to do.
-    pub(crate) fn is_stale(&self) -> bool {
+    pub(crate) fn needs_paint(&self) -> bool {
         match &self.viewport {
-            Some(viewport) => !viewport.painted,
-            None => self.drawn && !self.overlay.is_empty() && !self.covered && !self.mirror.is_mid_sequence(),
+            Some(viewport) => !viewport.is_up_to_date,
+            None => {
+                self.has_snapshot
+                    && !self.overlay.is_empty()
+                    && !self.is_overlay_drawn
+                    && !self.mirror.is_mid_sequence()
+            }
         }
     }
 
-    /// Paints the viewport, or draws the overlay again after it was removed to let output pass.
+    /// Paints the viewport, if there is one. During pass-through, draws only the overlay. [`Self::feed_output`] erases the
+    /// overlay before it forwards output, so the overlay must be drawn again afterwards.
     pub(crate) fn paint(&mut self) {
-        if !self.is_stale() {
+        if !self.needs_paint() {
             return;
         }
-        self.write_scrolled();
-        if let (Some(Viewport { corner, painted, .. }), Some(window)) = (&mut self.viewport, self.window) {
+        self.flush_scrolled_lines();
+        if let (Some(Viewport { corner, is_up_to_date, .. }), Some(window)) =
+            (&mut self.viewport, self.window)
+        {
             let (cursor, size) = (self.mirror.cursor(), self.mirror.size());
             corner.row = scroll_to_cursor(corner.row, cursor.row, window.rows, size.rows);
             corner.col = scroll_to_cursor(corner.col, cursor.col, window.cols, size.cols);
-            *painted = true;
-            return self.out.extend(self.mirror.part(*corner, window, &self.overlay));
+            *is_up_to_date = true;
+            return self.out.extend(self.mirror.draw_rectangle(*corner, window, &self.overlay));
         }
-        if self.may_differ_from_mirror {
+        if self.might_differ_from_mirror {
             self.redraw();
         }
-        self.out.extend(self.mirror.last_rows(self.overlay.lines().count(), &self.overlay));
-        self.covered = true;
+        self.out.extend(self.mirror.draw_last_rows(self.overlay.lines().count(), &self.overlay));
+        self.is_overlay_drawn = true;
     }
 
-    /// The modes that the runner's program has set in the user's terminal, which a detach must undo.
+    /// The settings that the runner has made in the user's terminal. They must be undone on detach.
     pub(crate) fn terminal_state(&self) -> TerminalState {
         match self.viewport {
             Some(_) => TerminalState::default(),
             None => TerminalState {
-                alternate: self.mirror.is_alternate(),
-                origin: self.mirror.is_origin_mode(),
-                undo: self.mirror.undo(),
+                on_alternate_screen: self.mirror.is_alternate(),
+                in_origin_mode: self.mirror.is_origin_mode(),
+                undo_sequences: self.mirror.undo_settings(),
             },
         }
     }
 
     /// Removes the overlay by redrawing the rows under it.
-    fn uncover(&mut self) {
-        if std::mem::take(&mut self.covered) {
-            self.out.extend(self.mirror.last_rows(self.overlay.lines().count(), ""));
+    fn erase_overlay(&mut self) {
+        if std::mem::take(&mut self.is_overlay_drawn) {
+            self.out.extend(self.mirror.draw_last_rows(self.overlay.lines().count(), ""));
         }
     }
 
     /// Draws the whole screen again from the mirror.
     fn redraw(&mut self) {
-        (self.filter, self.covered, self.may_differ_from_mirror) = (QueryFilter::default(), false, false);
+        (self.filter, self.is_overlay_drawn, self.might_differ_from_mirror) =
+            (QueryFilter::default(), false, false);
         self.filter.push(&self.mirror.snapshot(), &mut self.out);
     }
 
     /// Writes the lines that have scrolled off the runner's screen into the terminal's scrollback.
-    fn write_scrolled(&mut self) {
-        let lines = self.viewport.as_mut().map(|viewport| std::mem::take(&mut viewport.scrolled));
+    fn flush_scrolled_lines(&mut self) {
+        let lines = self.viewport.as_mut().map(|viewport| std::mem::take(&mut viewport.scrolled_lines));
         if let Some(lines) = lines.filter(|lines| !lines.is_empty()) {
-            // Begin synchronized output to avoid flicker. The next paint or snapshot ends it.
+            // Begin synchronized output to avoid flicker. The bytes of the next painted viewport or snapshot end it.
             self.out.extend_from_slice(b"\x1b[?2026h");
             self.out.extend_from_slice(ERASE);
-            self.scroll_away(&lines);
+            self.push_into_scrollback(&lines);
         }
     }
 
-    /// Prints lines, and scrolls them off the screen with everything above them.
-    fn scroll_away(&mut self, lines: &[u8]) {
+    /// Prints `lines`, followed by enough newlines to scroll them and everything above them into the terminal's scrollback.
+    fn push_into_scrollback(&mut self, lines: &[u8]) {
         self.out.extend_from_slice(lines);
         let ends_mid_line = lines.last().is_some_and(|last| *last != b'\n');
         let rows = self.window.map_or(0, |window| window.rows - 1) + u16::from(ends_mid_line);
@@ -284,10 +308,12 @@ impl Display {
     }
 }
 
-/// Scrolls along one axis. Returns the new start of a window of `length` cells, moved as little as possible from `begin` so that it
-/// contains the `cursor` and stays within `total` cells.
-fn scroll_to_cursor(begin: u16, cursor: u16, length: u16, total: u16) -> u16 {
-    begin.clamp((cursor + 1).saturating_sub(length), cursor).min(total.saturating_sub(length))
+/// Scrolls the viewport along one axis, and returns its new start. The start moves as little as possible, such that the viewport
+/// contains `cursor` and stays within the runner's screen.
+fn scroll_to_cursor(start: u16, cursor: u16, viewport_length: u16, screen_length: u16) -> u16 {
+    start
+        .clamp((cursor + 1).saturating_sub(viewport_length), cursor)
+        .min(screen_length.saturating_sub(viewport_length))
 }
 
 #[cfg(test)]

@@ -22,8 +22,8 @@ impl Attached {
         terminal.feed(b"$ at\r\n");
         // The runner's screen follows the window of the driver, the user who types.
         let is_driver = runner_size == window;
-        display.fit(Some(window), is_driver);
-        display.snapshot(&runner_screen.snapshot(), runner_size, &runner_screen.scrollback());
+        display.set_window(Some(window), is_driver);
+        display.apply_snapshot(&runner_screen.snapshot(), runner_size, &runner_screen.scrollback());
         Self { display, terminal }
     }
 
@@ -45,16 +45,16 @@ fn a_smaller_window_follows_the_cursor_and_cuts_no_character_in_half() {
         Attached::to(size(6, 20), "aaaaaaa\u{6f22}aaaaaaaaaaz\x1b[2Hsecond\x1b[6;3Hlast", size(3, 8));
     assert_eq!(attached.rows(), ["", "", "  last"]);
     assert_eq!(attached.terminal.cursor(), Position { row: 2, col: 6 });
-    attached.display.output(b"\x1b[1;20H");
+    attached.display.feed_output(b"\x1b[1;20H");
     assert_eq!(attached.rows(), ["aaaaaaaz", "", ""]);
-    attached.display.output(b"\x1b[2;1H");
+    attached.display.feed_output(b"\x1b[2;1H");
     assert_eq!(attached.rows(), ["aaaaaaa", "second", ""]);
 }
 
 #[test]
 fn a_larger_window_shows_the_runners_screen_and_keeps_lines_that_scroll_off() {
     let mut attached = Attached::to(size(2, 4), "1\r\n2\r\n3", size(4, 9));
-    attached.display.output(b"\r\nabcdef\x1b[A\rX");
+    attached.display.feed_output(b"\r\nabcdef\x1b[A\rX");
     assert_eq!(attached.rows(), ["Xbcd", "ef", "", ""]);
     assert_eq!(attached.scrollback(), "$ at\r\n1\r\n2\r\n3\r\n");
 }
@@ -64,9 +64,9 @@ fn a_notice_stays_while_output_scrolls_and_leaves_no_trace() {
     let mut attached = Attached::to(size(2, 9), "1\r\n2", size(2, 9));
     attached.display.set_notice("lost");
     assert_eq!(attached.rows(), ["1", " lost"]);
-    attached.display.output(b"\r\n3\r\n4\x1b[3");
+    attached.display.feed_output(b"\r\n3\r\n4\x1b[3");
     assert_eq!(attached.rows(), ["3", "4"], "the notice is not drawn inside an escape sequence");
-    attached.display.output(b"1m5");
+    attached.display.feed_output(b"1m5");
     assert_eq!(attached.rows(), ["3", " lost"]);
     attached.display.set_notice("");
     assert_eq!(attached.rows(), ["3", "45"]);
@@ -89,9 +89,9 @@ fn a_gap_is_marked_after_the_last_line_that_was_shown() {
 fn a_query_waits_for_the_end_of_a_character() {
     let mut attached = Attached::to(size(2, 9), "", size(2, 9));
     attached.rows();
-    attached.display.output(b"\xc3");
+    attached.display.feed_output(b"\xc3");
     attached.display.queue_query(b"?");
     assert_eq!(attached.display.take_output(), b"\xc3");
-    attached.display.output(b"\xa9");
+    attached.display.feed_output(b"\xa9");
     assert_eq!(attached.display.take_output(), b"\xa9?");
 }

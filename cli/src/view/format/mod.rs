@@ -1,6 +1,6 @@
-//! Implements the output formats of `-o`. A command produces only a table or JSON, and this module derives YAML, CSV and plain
-//! names from the JSON. So every command supports all formats without code of its own. The format `wide` is the table with all its
-//! columns. A [`Tree`] is a JSON value that keeps the order of its fields.
+//! Implements the output formats of the `-o` option. A command produces only a table or JSON. This module converts the JSON to
+//! YAML, CSV or a list of names, so commands need no code for those formats. For the conversion, the JSON is parsed into a
+//! [`Tree`], which keeps the order of the fields.
 
 pub(super) mod csv;
 mod tree;
@@ -12,7 +12,7 @@ use self::tree::Tree;
 use crate::args::Format;
 use crate::filter;
 
-/// The fields that `-o name` tries, in this order, to find an item's name.
+/// The JSON fields that `-o name` tries, in this order, to find an item's name.
 const NAME_FIELDS: [&str; 11] =
     ["item", "name", "id", "scope", "source", "project", "person", "model", "host", "account", "day"];
 
@@ -23,7 +23,7 @@ static CHOSEN: OnceLock<Format> = OnceLock::new();
 static STREAM_COLUMNS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// Sets the format for the rest of the process.
-pub(crate) fn choose(format: Format) {
+pub(crate) fn set_for_process(format: Format) {
     CHOSEN.get_or_init(|| format);
 }
 
@@ -31,61 +31,61 @@ fn chosen() -> Format {
     CHOSEN.get().copied().unwrap_or(Format::Table)
 }
 
-/// Whether tables have all their columns, uncut.
+/// Whether the user chose `-o wide`, which shows tables with all their columns and truncates nothing.
 pub(crate) fn is_wide() -> bool {
     chosen() == Format::Wide
 }
 
 /// Converts a complete JSON result to the chosen format.
-pub(super) fn answer(json: &str) -> serde_json::Result<String> {
-    let tree = || serde_json::from_str::<Tree>(json);
+pub(super) fn convert_result(json: &str) -> serde_json::Result<String> {
+    let parse = || serde_json::from_str::<Tree>(json);
     Ok(match chosen() {
-        Format::Table | Format::Wide | Format::Json => escaped(json) + "\n",
-        Format::Yaml => yaml::document(&tree()?),
-        Format::Name => names(tree()?.items()),
+        Format::Table | Format::Wide | Format::Json => escape_special_chars(json) + "\n",
+        Format::Yaml => yaml::format_document(&parse()?),
+        Format::Name => format_names(parse()?.items()),
         Format::Csv => {
-            let tree = tree()?;
-            let columns = csv::columns(tree.items());
-            let rows = tree.items().iter().map(|item| csv::row(&columns, item));
-            std::iter::once(csv::header(&columns)).chain(rows).collect()
+            let tree = parse()?;
+            let columns = csv::column_names(tree.items());
+            let rows = tree.items().iter().map(|item| csv::format_row(&columns, item));
+            std::iter::once(csv::format_header(&columns)).chain(rows).collect()
         }
     })
 }
 
 /// Converts one JSON record of a stream to the chosen format.
-pub(super) fn record(json: &str) -> serde_json::Result<String> {
-    let tree = || serde_json::from_str::<Tree>(json);
+pub(super) fn convert_stream_record(json: &str) -> serde_json::Result<String> {
+    let parse = || serde_json::from_str::<Tree>(json);
     Ok(match chosen() {
-        Format::Table | Format::Wide | Format::Json => escaped(json) + "\n",
-        Format::Yaml => format!("---\n{}", yaml::document(&tree()?)),
-        Format::Name => names(&[tree()?]),
+        Format::Table | Format::Wide | Format::Json => escape_special_chars(json) + "\n",
+        Format::Yaml => format!("---\n{}", yaml::format_document(&parse()?)),
+        Format::Name => format_names(&[parse()?]),
         Format::Csv => {
-            let (tree, is_first) = (tree()?, STREAM_COLUMNS.get().is_none());
-            let columns = STREAM_COLUMNS.get_or_init(|| csv::columns(std::slice::from_ref(&tree)));
-            let head = if is_first { csv::header(columns) } else { String::new() };
-            head + &csv::row(columns, &tree)
+            let (tree, is_first_record) = (parse()?, STREAM_COLUMNS.get().is_none());
+            let columns = STREAM_COLUMNS.get_or_init(|| csv::column_names(std::slice::from_ref(&tree)));
+            let header = if is_first_record { csv::format_header(columns) } else { String::new() };
+            header + &csv::format_row(columns, &tree)
         }
     })
 }
 
 /// Returns the output of `-o name`: the name of each item on its own line.
-fn names(items: &[Tree]) -> String {
-    let name = |item: &Tree| {
+fn format_names(items: &[Tree]) -> String {
+    let name_line = |item: &Tree| {
         NAME_FIELDS.iter().find_map(|field| match item.get(field)? {
             Tree::Text(text) if !text.is_empty() => Some(filter::one_line(text) + "\n"),
             Tree::Literal(number) => Some(format!("{number}\n")),
             _ => None,
         })
     };
-    let names: String = items.iter().filter_map(name).collect();
+    let names: String = items.iter().filter_map(name_line).collect();
     if names.is_empty() && !items.is_empty() {
-        super::print_message("this answer has no names; -o yaml shows what it has");
+        super::print_message("the items in this result have no names; use `-o yaml` to see their fields");
     }
     names
 }
 
 /// Escapes the characters that JSON allows in a string, but that a terminal or a YAML parser would interpret.
-fn escaped(json: &str) -> String {
+fn escape_special_chars(json: &str) -> String {
     // DEL and the C1 controls, line separators, marks that change the text direction, the byte order mark, and non-characters.
     let needs_escape = |c: char| {
         matches!(c, '\u{7f}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

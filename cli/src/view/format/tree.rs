@@ -1,5 +1,5 @@
-//! A JSON value whose object fields keep their order, which `serde_json::Value` does not do. The YAML and CSV output is generated
-//! from it.
+//! [`Tree`] is a JSON value that keeps the fields of an object in their original order, unlike `serde_json::Value`. The CLI
+//! generates its YAML and CSV output from a `Tree`.
 
 use std::fmt;
 
@@ -26,8 +26,8 @@ impl Tree {
         self.fields().iter().find(|(name, _)| name == field).map(|(_, value)| value)
     }
 
-    /// Returns the elements of the `items` field, in which commands print their lists. A value without that field is treated as a
-    /// single item.
+    /// Returns the elements of the `items` field, which is where CLI commands put a list in their JSON output. If there is no
+    /// such field, this value itself is the only item.
     pub(super) fn items(&self) -> &[Self] {
         match self.get("items") {
             Some(Self::List(items)) => items,
@@ -36,14 +36,17 @@ impl Tree {
     }
 
     /// Serialises the value as JSON on one line.
-    pub(super) fn json(&self) -> String {
+    pub(super) fn to_json(&self) -> String {
         match self {
             Self::Null => "null".into(),
             Self::Literal(literal) => literal.clone(),
-            Self::Text(text) => quoted(text),
-            Self::List(items) => format!("[{}]", items.iter().map(Self::json).collect::<Vec<_>>().join(",")),
+            Self::Text(text) => quote_as_json(text),
+            Self::List(items) => {
+                format!("[{}]", items.iter().map(Self::to_json).collect::<Vec<_>>().join(","))
+            }
             Self::Object(fields) => {
-                let fields = fields.iter().map(|(name, value)| format!("{}:{}", quoted(name), value.json()));
+                let fields =
+                    fields.iter().map(|(name, value)| format!("{}:{}", quote_as_json(name), value.to_json()));
                 format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
             }
         }
@@ -51,8 +54,8 @@ impl Tree {
 }
 
 /// Quotes text as a JSON string, which is also a valid YAML string. Characters that a terminal would interpret are escaped.
-pub(super) fn quoted(text: &str) -> String {
-    super::escaped(&serde_json::Value::from(text).to_string())
+pub(super) fn quote_as_json(text: &str) -> String {
+    super::escape_special_chars(&serde_json::Value::from(text).to_string())
 }
 
 impl<'de> Deserialize<'de> for Tree {

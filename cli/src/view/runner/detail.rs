@@ -1,24 +1,26 @@
-//! Formats all details of one runner, for the `describe` command. Some rows need an explanation:
+//! Formats all details of one runner, for the `describe` command. A *runner* is one command that the cluster runs on a host. Some
+//! rows need an explanation:
 //!
-//! - "epoch" identifies one start of the runner.
-//! - "fence" names the host's means of killing the runner's whole process tree.
-//! - "god" gives the reason why an operator launched the runner beyond quotas and budgets.
-//! - "leftovers" lists its processes that could not be ended.
-//! - "slots" says how many of its host's units of capacity it takes.
+//! - "epoch" identifies the current start of the runner. A runner gets a new epoch each time it is restarted.
+//! - "fence" names the mechanism, such as a cgroup, with which the host can kill the runner's whole process tree.
+//! - "god" is set if an operator exempted the runner from quotas and budgets. It gives the operator's reason.
+//! - "isolation" is `user` if the runner runs under a separate Unix account, and `process` otherwise.
+//! - "leftovers" lists the runner's processes that could not be killed.
+//! - "slots" is the number of slots that the runner occupies. A slot is a unit of a host's capacity.
 
 use std::time::Duration;
 
 use stratavore_proto::v1::{self, RunnerState};
 
-use super::{RunnerJson, command_text, exit_detail, state_word};
+use super::{RunnerJson, command_text, exit_text_with_detail, state_word};
 use crate::args::Output;
 use crate::errors::Result;
 use crate::view::event::{self, epoch_text};
 use crate::view::json::{self, List};
-use crate::view::table::{self, Cell, fields};
+use crate::view::table::{self, Cell, format_fields};
 use crate::view::{self, style, time};
 
-/// Prints one runner with everything about it, and its newest events.
+/// Prints all details of a runner, followed by `events`, the runner's newest events.
 ///
 /// # Errors
 /// Fails when stdout is closed.
@@ -26,47 +28,52 @@ pub(crate) fn print_detail(output: Output, runner: &v1::Runner, events: &[v1::Ev
     if output == Output::Json {
         return json::print(&List::new("RunnerList", vec![RunnerJson::from(runner)]));
     }
-    let mut text = detail(runner);
+    let mut text = format_details(runner);
     if !events.is_empty() {
         text.push('\n');
-        text.push_str(&event::table(events).render(table::stdout_columns()));
+        text.push_str(&event::table(events).render(table::stdout_width()));
     }
     view::print(&text)
 }
 
-pub(super) fn detail(runner: &v1::Runner) -> String {
+pub(super) fn format_details(runner: &v1::Runner) -> String {
     let spec = runner.spec.clone().unwrap_or_default();
     let exit = runner.exit.clone().unwrap_or_default();
     let state = runner.state();
-    // While a runner is lost because its host is silent, the cluster keeps the state that the host reported last.
+    // While a runner's host is unreachable, the runner is in the state `Lost`. `state_under_lost` is then the state that the host
+    // reported last.
     let last_reported = match runner.state_under_lost() {
         RunnerState::Unspecified => String::new(),
         reported => format!(" (last reported {})", state_word(reported)),
     };
     let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ");
-    // A quota sets these limits where the spec names no CPU or memory.
-    let share = runner.share.unwrap_or_default();
+    // `share` holds the CPU and memory limits that a quota imposes on a runner whose spec does not set them.
+    let quota_limits = runner.share.unwrap_or_default();
     let limits = [
         (spec.max_runtime_ms != 0).then(|| {
             format!("run time {}", humantime::format_duration(Duration::from_millis(spec.max_runtime_ms)))
         }),
         (spec.cpu_milli != 0).then(|| format!("cpu {}", f64::from(spec.cpu_milli) / 1000.0)),
         (spec.memory_bytes != 0).then(|| format!("memory {} MiB", spec.memory_bytes >> 20)),
-        (share.cpu_milli != 0).then(|| format!("cpu {} (by quota)", view::quota::cores(share.cpu_milli))),
-        (share.memory_bytes != 0)
-            .then(|| format!("memory {} (by quota)", view::quota::memory(share.memory_bytes))),
+        (quota_limits.cpu_milli != 0)
+            .then(|| format!("cpu {} (by quota)", view::quota::format_cores(quota_limits.cpu_milli))),
+        (quota_limits.memory_bytes != 0)
+            .then(|| format!("memory {} (by quota)", view::quota::format_memory(quota_limits.memory_bytes))),
         (spec.token_limit != 0).then(|| format!("{} tokens", spec.token_limit)),
     ];
-    let at = |ms: i64| time::rfc3339(ms).unwrap_or_default();
+    let format_time = |ms: i64| time::format_rfc3339(ms).unwrap_or_default();
     let json = RunnerJson::from(runner);
     let on_disconnect = on_disconnect_text(runner, &json);
-    fields(&[
+    format_fields(&[
         ("name", runner.name.as_str().into()),
         ("id", runner.id.as_str().into()),
         ("project", runner.project.as_str().into()),
-        ("state", Cell::styled(style::of_state(state), format!("{}{last_reported}", state_word(state)))),
+        (
+            "state",
+            Cell::styled(style::for_runner_state(state), format!("{}{last_reported}", state_word(state))),
+        ),
         ("reason", super::reason(runner).into()),
-        ("exit", runner.exit.as_ref().map(exit_detail).unwrap_or_default().into()),
+        ("exit", runner.exit.as_ref().map(exit_text_with_detail).unwrap_or_default().into()),
         ("leftovers", exit.leftovers.join(", ").into()),
         ("usage", usage_text(&exit).into()),
         ("host", runner.host.as_str().into()),
@@ -88,9 +95,9 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("last start", last_start_text(runner).into()),
         ("isolation", json.isolation.unwrap_or("process").into()),
         ("fence", runner.fence.as_str().into()),
-        ("created", format!("{} by {}", at(runner.created_at_unix_ms), runner.created_by).into()),
-        ("started", at(runner.started_at_unix_ms).into()),
-        ("ended", at(runner.ended_at_unix_ms).into()),
+        ("created", format!("{} by {}", format_time(runner.created_at_unix_ms), runner.created_by).into()),
+        ("started", format_time(runner.started_at_unix_ms).into()),
+        ("ended", format_time(runner.ended_at_unix_ms).into()),
     ])
 }
 
@@ -115,7 +122,8 @@ fn constraints_text(constraints: &v1::Constraints) -> String {
     arguments.collect::<Vec<_>>().join(" ")
 }
 
-/// Describes the restart policy, the number of restarts so far, and when the next one is due.
+/// Describes the restart policy, the number of restarts so far, how many of them were consecutive (and the limit on that, if
+/// any), and when the next restart is due.
 pub(super) fn restart_text(runner: &v1::Runner, policy: &str) -> String {
     let mut text = format!("{policy}, {} so far", runner.restarts);
     if runner.restart_limit > 0 {
@@ -124,30 +132,32 @@ pub(super) fn restart_text(runner: &v1::Runner, policy: &str) -> String {
         text.push_str(&format!(", {} in a row", runner.restart_attempts));
     }
     if runner.state() == RunnerState::Pending && runner.not_before_unix_ms != 0 {
-        text.push_str(&format!(", the next in {}", time::until(runner.not_before_unix_ms)));
+        text.push_str(&format!(", the next in {}", time::format_time_until(runner.not_before_unix_ms)));
     }
     text
 }
 
-/// Describes how and where the runner's previous start ended. The output of that start is still available.
+/// Describes how and where the runner's previous start ended, as in `exited with 7; it was 1.9 on alpha (logs --previous)`. Here
+/// `1.9` is the epoch of that start, `alpha` is its host, and `logs --previous` is the command that shows its output.
 pub(super) fn last_start_text(runner: &v1::Runner) -> String {
     let Some(last) = &runner.last_start else { return String::new() };
-    let how = last.exit.as_ref().map(exit_detail).unwrap_or_default();
+    let exit_text = last.exit.as_ref().map(exit_text_with_detail).unwrap_or_default();
     let epoch = last.epoch.as_ref().map(epoch_text).unwrap_or_default();
     let host = if last.host.is_empty() { String::new() } else { format!(" on {}", last.host) };
-    format!("{how}; it was {epoch}{host} (logs --previous)")
+    format!("{exit_text}; it was {epoch}{host} (logs --previous)")
 }
 
-/// Describes what the runner does when its host loses contact with the cluster. `json` has the policy that is in effect, which may
-/// differ from the requested one.
+/// Describes what happens to the runner when its host loses contact with the cluster: the runner keeps running (`keep`), or it is
+/// stopped after a delay (`stop`). `json`, the runner's JSON view, has the policy that is in effect. That policy is `keep`, even
+/// if `stop` was requested, on a host that "cannot fence": one that cannot guarantee that the runner is killed in time.
 pub(super) fn on_disconnect_text(runner: &v1::Runner, json: &RunnerJson) -> String {
-    let asked = runner.spec.as_ref().map(v1::RunnerSpec::on_disconnect);
-    if json.on_disconnect == "keep" && asked == Some(v1::OnDisconnect::Stop) {
+    let requested = runner.spec.as_ref().map(v1::RunnerSpec::on_disconnect);
+    if json.on_disconnect == "keep" && requested == Some(v1::OnDisconnect::Stop) {
         return "keep (stop was asked for, but its host cannot fence)".to_owned();
     }
     match json.hold_ms.map(Duration::from_millis) {
-        Some(hold) => {
-            format!("{} after {} without contact", json.on_disconnect, humantime::format_duration(hold))
+        Some(stop_delay) => {
+            format!("{} after {} without contact", json.on_disconnect, humantime::format_duration(stop_delay))
         }
         None => json.on_disconnect.to_owned(),
     }
@@ -162,13 +172,14 @@ fn usage_text(exit: &v1::Exit) -> String {
     format!("cpu {user:.2}s user, {system:.2}s system; memory {} MiB at most", exit.max_rss_bytes >> 20)
 }
 
-/// The "input" row, which is empty if there is nothing to point out.
+/// The "input" row. It says that the runner has no stdin, or warns that its command might be waiting for piped input. Otherwise
+/// it is empty.
 fn input_text(runner: &v1::Runner, spec: &v1::RunnerSpec) -> String {
     if spec.no_stdin {
         "none".into()
     } else if spec.tty || super::is_ended(runner) {
         String::new()
     } else {
-        "the command may wait for input; send it with attach <FILE, or launch with --stdin none".into()
+        "the command might be waiting for input; to send some, run `stratavore attach RUNNER < FILE`, or launch with --stdin none".into()
     }
 }

@@ -1,6 +1,6 @@
 //! Tests the text and JSON output for runners.
 
-use super::super::json::tests::compact;
+use super::super::json::tests::to_compact_json;
 use super::detail::*;
 use super::*;
 use crate::view::json::List;
@@ -29,7 +29,7 @@ fn running_runner() -> v1::Runner {
 #[test]
 fn a_running_runner_as_json() {
     assert_eq!(
-        compact(&List::new("RunnerList", vec![RunnerJson::from(&running_runner())])),
+        to_compact_json(&List::new("RunnerList", vec![RunnerJson::from(&running_runner())])),
         concat!(
             r#"{"apiVersion":"stratavore.v1","kind":"RunnerList","items":[{"id":"abcdefghjk","name":"demo-1","#,
             r#""project":"demo","state":"running","epoch":"1.42","host":"alpha","pid":4711,"command":["bash"],"#,
@@ -52,7 +52,7 @@ fn the_unknown_fields_of_a_pending_runner_are_null() {
         ..Default::default()
     };
     assert_eq!(
-        compact(&RunnerJson::from(&pending)),
+        to_compact_json(&RunnerJson::from(&pending)),
         concat!(
             r#"{"id":"abcdefghjk","name":"demo-1","project":"demo","state":"pending","epoch":null,"host":null,"#,
             r#""pid":null,"command":[],"on_disconnect":"keep","hold_ms":null,"restart":"never","restarts":0,"#,
@@ -68,11 +68,13 @@ fn an_exit_has_a_code_or_a_signal() {
     let mut ended = running_runner();
     ended.exit = Some(v1::Exit { code: Some(3), reason: "exited".to_owned(), ..Default::default() });
     assert!(
-        compact(&RunnerJson::from(&ended)).ends_with(r#""exit":{"code":3,"signal":null,"reason":"exited"}}"#)
+        to_compact_json(&RunnerJson::from(&ended))
+            .ends_with(r#""exit":{"code":3,"signal":null,"reason":"exited"}}"#)
     );
     ended.exit = Some(v1::Exit { signal: Some(9), reason: "killed".to_owned(), ..Default::default() });
     assert!(
-        compact(&RunnerJson::from(&ended)).ends_with(r#""exit":{"code":null,"signal":9,"reason":"killed"}}"#)
+        to_compact_json(&RunnerJson::from(&ended))
+            .ends_with(r#""exit":{"code":null,"signal":9,"reason":"killed"}}"#)
     );
     assert_eq!(exit_text(&ended.exit.unwrap()), "ended by signal 9 (killed)");
 }
@@ -91,7 +93,7 @@ fn a_restart_policy_is_shown_with_the_next_restart() {
     (runner.restarts, runner.restart_attempts, runner.restart_limit) = (2, 2, 3);
     (runner.not_before_unix_ms, runner.last_start) = (1_700_000_004_000, Some(last_start));
     assert_eq!(reason_column(&runner), "exited with 7; restart 2 of 3 in 0s");
-    let json = compact(&RunnerJson::from(&runner));
+    let json = to_compact_json(&RunnerJson::from(&runner));
     assert!(
             json.contains(
                 r#""restart":"on-failure","restarts":2,"restart_attempts":2,"restart_limit":3,"not_before":"2023-11-14T22:13:24.000Z","#
@@ -99,11 +101,11 @@ fn a_restart_policy_is_shown_with_the_next_restart() {
             "{json}"
         );
     assert!(json.contains(r#""last_exit":{"code":7,"signal":null,"reason":"exited"},"#), "{json}");
-    let text = anstream::adapter::strip_str(&detail(&runner)).to_string();
+    let text = anstream::adapter::strip_str(&format_details(&runner)).to_string();
     assert!(text.contains("on-failure, 2 so far, 2 of 3 in a row, the next in 0s"), "{text}");
     assert!(text.contains("exited with 7; it was 1.9 on alpha (logs --previous)"), "{text}");
     runner.state = RunnerState::Failed.into();
-    (runner.exit, runner.reason) = (Some(exit), RESTART_LIMIT.to_owned());
+    (runner.exit, runner.reason) = (Some(exit), RESTART_LIMIT_REASON.to_owned());
     assert_eq!(reason_column(&runner), "exited with 7 after 3 restarts");
 }
 
@@ -119,19 +121,23 @@ fn the_time_until_a_disconnected_runner_stops_is_shown() {
     let mut runner = running_runner();
     let stop = v1::OnDisconnect::Stop.into();
     (runner.on_disconnect, runner.hold_ms) = (stop, 90_000);
-    assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"stop","hold_ms":90000,"#));
-    let text = |runner: &v1::Runner| anstream::adapter::strip_str(&detail(runner)).to_string();
+    assert!(
+        to_compact_json(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"stop","hold_ms":90000,"#)
+    );
+    let text = |runner: &v1::Runner| anstream::adapter::strip_str(&format_details(runner)).to_string();
     assert!(text(&runner).contains("stop after 1m 30s without contact"), "{}", text(&runner));
     // The launch asked for `stop`, but `keep` is in force, because the host cannot guarantee the stop (it cannot "fence").
     runner.on_disconnect = v1::OnDisconnect::Keep.into();
     runner.spec.as_mut().unwrap().on_disconnect = stop;
     assert!(text(&runner).contains("its host cannot fence"), "{}", text(&runner));
-    assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"keep","hold_ms":null,"#));
+    assert!(
+        to_compact_json(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"keep","hold_ms":null,"#)
+    );
 }
 
 #[test]
 fn details_leave_out_what_is_unknown() {
-    let text = anstream::adapter::strip_str(&detail(&running_runner())).to_string();
+    let text = anstream::adapter::strip_str(&format_details(&running_runner())).to_string();
     assert!(text.contains("epoch          1.42\n"), "{text}");
     assert!(!text.contains("ended") && !text.contains("leftovers"), "{text}");
 }

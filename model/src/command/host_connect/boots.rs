@@ -1,10 +1,15 @@
-//! Handles runners that are absent from the list that a connecting host sends, and the host's reboots (rule P8 in docs/protocol.md). A new
-//! boot id suggests that the runners have ended, but it may come from a clone of the machine. So the earlier boot's runners are only marked
-//! as lost, which means that nobody knows whether they run. They stay so until that boot reports them, or has been silent for their hold.
+//! A host that connects sends the list of its runners (the commands that it runs for the cluster). This file handles runners that
+//! are absent from that list, and reboots of the host (rule P8 in docs/protocol.md).
 //!
-//! A runner's hold is how long it may keep running while its host has no contact with the leader. An epoch is one start of a runner,
-//! and a host epoch lasts from a host's admission until the cluster declares its runners dead. Both are identified by the log position
-//! at which they began. `tx.epoch()` is the position of the entry that is being applied.
+//! The host also sends its *boot id*, which the kernel generates at each boot. A new boot id suggests a reboot, which would have
+//! ended the runners. But the id might come from a clone of the machine, while the original is still running. The runners of the
+//! earlier boot are therefore only marked as *lost*, which means that nobody knows whether they run. A runner stays lost until
+//! the machine with the earlier boot id reports it, or until that machine has been silent for longer than the runner's *hold*.
+//! The hold is how long a runner is allowed to keep running while its host has no contact with the leader.
+//!
+//! An *epoch* is one start of a runner. A *host epoch* begins when the cluster accepts a host's connection, and ends when the
+//! cluster declares that host's runners dead. Both are identified by the position in the Raft log at which they began.
+//! `tx.epoch()` is the position of the entry that is being applied.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +17,20 @@ use super::{HostConnect, Observation, mark_not_listed};
 use crate::end::Requested;
 use crate::event::EventKind;
 use crate::host::HostRecord;
-use crate::lifecycle::{End, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
-use crate::runner::{EarlierBoot, Exit, Lost, Marks, RunnerRecord, RunnerState};
+use crate::lifecycle::{EpochEnd, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
+use crate::runner::{EarlierBoot, Exit, LostReason, Marks, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// Marks the host's runners as belonging to its earlier boot. `before` is the host's row under that boot. A runner that already has such a
-/// mark keeps it, since it waits for the boot that it ran under.
-pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, before: &HostRecord) {
-    // `fenced` is the host epoch that ended last.
-    let host_epoch = before.host_epoch.or(before.fenced).unwrap_or_else(|| tx.epoch());
-    let boot = EarlierBoot { host_epoch, widened_ms: before.lease.widened_ms };
-    let unmarked = tx.state().runners_on(before.id).filter(|runner| runner.marks.boot.is_none());
+/// Marks the host's runners as belonging to its earlier boot, by setting their `marks.boot`. It is called when the host connects
+/// with a new boot id. `old_host` is the host's record from the earlier boot. A runner that is already marked keeps its mark,
+/// because the mark must name the boot under which the runner ran.
+pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, old_host: &HostRecord) {
+    // The mark identifies the earlier boot by its host epoch. If that epoch has already ended, it is found in `fenced`.
+    let host_epoch = old_host.host_epoch.or(old_host.fenced).unwrap_or_else(|| tx.epoch());
+    // Holds are extended while the cluster is under maintenance. `widened_ms` is the longest extension that the earlier boot
+    // might have received.
+    let boot = EarlierBoot { host_epoch, widened_ms: old_host.lease.widened_ms };
+    let unmarked = tx.state().runners_on(old_host.id).filter(|runner| runner.marks.boot.is_none());
     let unmarked: Vec<_> = unmarked.cloned().collect();
     for runner in unmarked {
         let marks = Marks { boot: Some(boot), ..runner.marks };
@@ -33,21 +41,23 @@ pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, before: &HostRecord) {
 /// What the host's list says about a runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ListedState {
-    /// Not listed, although the host had been told that the runner is placed on it.
+    /// Not listed, although the host has received the request to start the runner.
     Missing,
-    /// Not listed, and its start request may not have arrived yet.
-    Unseen,
-    /// The host has its start request, but no process.
+    /// Not listed, and the host might not have received the start request yet.
+    NotYetReceived,
+    /// Listed: the host has received the start request, but has not started a process.
     NotStarted,
-    /// Listed as running, or with how it ended.
+    /// Listed as running or as ended.
     Reported,
 }
 
 impl HostConnect {
-    /// Updates each live runner of the host from the list. Absence matters only if the host had received the placement, and within one boot
-    /// an absent runner is lost, not ended (rule P14).
+    /// Compares the host's list with the runners that the cluster has on that host and that have not ended, and updates those
+    /// runners. If a runner is absent although the host has received its start request, it is marked as lost rather than ended
+    /// (rule P14).
     pub(super) fn reconcile_list(&self, tx: &mut Tx<'_>) {
-        // `rev` numbers the reports of a started runner from 1.
+        // An observation is one item of the list: the host's latest report about a runner. `rev` counts the reports about that
+        // runner, and is 0 until the runner has started.
         let listed_state = |observation: &Observation| match observation.rev {
             0 if !observation.state.is_ended() => ListedState::NotStarted,
             _ => ListedState::Reported,
@@ -57,18 +67,23 @@ impl HostConnect {
         let runners: Vec<_> = tx.state().runners_on(self.host).filter(|r| r.is_live()).cloned().collect();
         for runner in runners {
             let Some(epoch) = runner.epoch else { continue };
-            // `seen` is the newest log position whose placements the host has received.
-            let if_absent = if Some(epoch) <= self.seen { ListedState::Missing } else { ListedState::Unseen };
+            // The host has received all start requests up to the log position `seen`.
+            let if_absent =
+                if Some(epoch) <= self.seen { ListedState::Missing } else { ListedState::NotYetReceived };
             let starting = runner.state == RunnerState::Starting;
+            // `marks.boot` is `Some` if the runner belongs to an earlier boot.
             match (runner.marks.boot, list.get(&(runner.id, epoch)).copied().unwrap_or(if_absent)) {
-                // Its start request was never executed, so the current boot executes it.
+                // The host builds its list from records on its disk, which survive a reboot. They show that the earlier boot
+                // never started this runner, so the current boot can start it.
                 (Some(_), ListedState::NotStarted) if starting => clear_boot_mark(tx, runner),
-                (Some(_), ListedState::Unseen) if starting && !is_lost_on_reachable_host(&runner) => {
+                (Some(_), ListedState::NotYetReceived) if starting && !is_lost_on_reachable_host(&runner) => {
                     renew_epoch_for_new_boot(tx, runner)
                 }
-                (Some(_), _) => lose_to_reboot(tx, runner),
+                (Some(_), _) => mark_lost_after_reboot(tx, runner),
+                // This marks the runner as lost.
                 (None, ListedState::Missing) => mark_not_listed(tx, runner),
-                (None, ListedState::Unseen) if runner.lost == Some(Lost::HostUnreachable) => {
+                // The host is reachable again, and has yet to receive the start request.
+                (None, ListedState::NotYetReceived) if runner.lost == Some(LostReason::HostUnreachable) => {
                     clear_lost(tx, runner)
                 }
                 (None, _) => {}
@@ -77,37 +92,41 @@ impl HostConnect {
     }
 }
 
-/// Whether the runner is lost for a reason other than its host being unreachable, for example because an earlier list lacked it.
+/// Whether the runner is lost for a reason other than its host being unreachable, for example because it was absent from an
+/// earlier list.
 fn is_lost_on_reachable_host(runner: &RunnerRecord) -> bool {
-    runner.lost.is_some_and(|lost| lost != Lost::HostUnreachable)
+    runner.lost.is_some_and(|lost| lost != LostReason::HostUnreachable)
 }
 
+/// Records that the runner belongs to the current boot and is not lost.
 fn clear_boot_mark(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let marks = Marks { boot: None, ..runner.marks };
     clear_lost(tx, runner.clone());
     tx.put_runner(RunnerRecord { marks, lost: None, ..runner });
 }
 
-/// Gives a new epoch to a runner whose placement the host has not received. The runner will run under the new boot. With its
-/// old epoch, whatever is learned about the earlier boot would apply to it too (rule P8).
+/// Moves a runner whose start request the host has not received to the new boot, under which it will run. This takes two steps:
+/// - Its `marks.boot` is cleared. Otherwise it would count as ended once the earlier boot is confirmed to be over (rule P8).
+/// - It gets a new epoch. Its old epoch is a position in the Raft log before the reboot, but this start comes after the reboot.
 fn renew_epoch_for_new_boot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let id = runner.id;
     clear_boot_mark(tx, runner);
     let Some(runner) = tx.state().runner(id).cloned() else { return };
     let runner = RunnerRecord { epoch: Some(tx.epoch()), ..runner };
-    tx.runner_event(EventKind::RunnerPlaced, &runner, HOST_REBOOTED);
+    tx.emit_runner_event(EventKind::RunnerPlaced, &runner, HOST_REBOOTED);
     tx.put_runner(runner);
 }
 
-/// Marks a runner of the earlier boot as lost. One that was being killed ends at once instead: it will not restart, so a wrong guess does
-/// no harm.
-fn lose_to_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    if Requested::of(&runner) == Requested::Kill {
+/// Marks a runner of the earlier boot as lost. A runner that was being killed is recorded as ended instead. It will not be
+/// restarted, so no second copy can run even if it is in fact still alive on the original machine.
+fn mark_lost_after_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
+    if Requested::from_runner(&runner) == Requested::Kill {
         let exit = Some(Exit { reason: HOST_REBOOTED.into(), ..Exit::default() });
         let (state, reason) = (RunnerState::Failed, HOST_REBOOTED.into());
-        // `settled` would claim that its processes are proven to be gone.
-        end_epoch(tx, runner, End { state, exit, reason, settled: false });
-    } else if runner.lost != Some(Lost::HostRebooted) {
-        mark_lost(tx, RunnerRecord { lost: None, ..runner }, Lost::HostRebooted);
+        // `settled` is false because there is no proof that the runner's processes are gone.
+        end_epoch(tx, runner, EpochEnd { state, exit, reason, settled: false });
+    } else if runner.lost != Some(LostReason::HostRebooted) {
+        // `mark_lost` does nothing for a runner that is already lost, so any earlier reason is cleared first.
+        mark_lost(tx, RunnerRecord { lost: None, ..runner }, LostReason::HostRebooted);
     }
 }

@@ -6,22 +6,22 @@
 //! left.
 //!
 //! `lab.connect` takes a host, its boot id, the number of the connection, and the runners that the host lists. `lab.connect_seen` also
-//! takes the newest log position that the host has seen. The number in `lab.observed` is the revision of the report. The flag of
-//! `lab.placed` says that the runner is known to run, and that of `lab.kill` means force.
+//! takes the newest log position that the host has seen. The number in `lab.build_observation` is the revision of the report.
+//! The flag of `lab.place_runner` says that the runner is known to run, and that of `lab.kill` means force.
 
 use super::*;
 use crate::command::RaiseIncarnation;
-use crate::lab::{HOLD_WAITED, Lab};
+use crate::lab::{HOLD_EXPIRED_MS, Lab};
 use crate::{Command, RunnerId, ShownState, query};
 
 /// A cluster with one host, on which one runner is running.
 fn running() -> (Lab, HostId, RunnerId, Epoch) {
     let mut lab = Lab::new();
-    let host = lab.host("a", 4);
+    let host = lab.add_connected_host("a", 4);
     lab.create_project("web", 3).unwrap();
     let runner = lab.launch("web", 1)[0];
     let epoch = lab.assign(runner, host).unwrap();
-    lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+    lab.report(host, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
     (lab, host, runner, epoch)
 }
 
@@ -33,7 +33,7 @@ fn shown(lab: &Lab, runner: RunnerId) -> ShownState {
 fn p3_a_reconnect_keeps_the_host_epoch_and_a_reboot_does_not() {
     let (mut lab, host, runner, epoch) = running();
     let first = lab.state.host(host).unwrap().host_epoch;
-    let listed = lab.observed(runner, epoch, 1, RunnerState::Running);
+    let listed = lab.build_observation(runner, epoch, 1, RunnerState::Running);
     lab.connect(host, "boot-a", 2, vec![listed]);
     assert_eq!(lab.state.host(host).unwrap().host_epoch, first);
     lab.connect(host, "boot-b", 3, vec![]);
@@ -41,27 +41,27 @@ fn p3_a_reconnect_keeps_the_host_epoch_and_a_reboot_does_not() {
 }
 
 #[test]
-fn p14_absence_under_the_same_boot_is_lost_and_a_later_report_recovers() {
+fn p14_an_unlisted_runner_is_lost_until_it_is_reported_again() {
     let (mut lab, host, runner, epoch) = running();
     lab.connect(host, "boot-a", 2, vec![]);
     assert_eq!(shown(&lab, runner), ShownState::Lost);
-    lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+    lab.report(host, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
     assert_eq!(shown(&lab, runner), ShownState::Running);
     assert_eq!(lab.events_of(EventKind::RunnerRecovered), 1);
 }
 
 #[test]
-fn p14_an_unlisted_runner_stays_lost_when_its_host_renews_again() {
+fn p14_an_unlisted_runner_stays_lost_when_its_host_is_reachable_again() {
     let (mut lab, host, runner, _) = running();
-    lab.unreachable(host).unwrap();
+    lab.mark_unreachable(host).unwrap();
     lab.connect(host, "boot-a", 2, vec![]);
-    lab.unreachable(host).unwrap();
+    lab.mark_unreachable(host).unwrap();
     lab.reachable(host).unwrap();
-    assert_eq!(lab.state.runner(runner).unwrap().lost, Some(Lost::NotListed));
+    assert_eq!(lab.state.runner(runner).unwrap().lost, Some(LostReason::NotListed));
 }
 
 #[test]
-fn p14_absence_says_nothing_about_what_the_host_had_not_seen() {
+fn p14_an_unlisted_runner_is_not_lost_if_the_host_never_got_its_start_request() {
     let (mut lab, host, _, _) = running();
     let later = lab.launch("web", 1)[0];
     let epoch = lab.assign(later, host).unwrap();
@@ -77,17 +77,17 @@ fn p8_a_runner_sent_after_a_reboot_is_not_ended_by_it() {
     let mut lab = Lab::new();
     lab.create_project("web", 3).unwrap();
     let (a, _) = lab.two_hosts(4);
-    let (ran, ran_epoch) = lab.placed(a, OnDisconnect::Stop, true);
+    let (ran, ran_epoch) = lab.place_runner(a, OnDisconnect::Stop, true);
     let unsent = lab.launch("web", 1)[0];
     lab.assign(unsent, a).unwrap();
     lab.connect_seen(a, "boot-a2", 2, Some(ran_epoch), vec![]);
     let epoch = lab.state.runner(unsent).unwrap().epoch.unwrap();
     assert_eq!(Some(epoch), lab.state.host(a).unwrap().host_epoch);
-    lab.report(a, vec![lab.observed(unsent, epoch, 1, RunnerState::Running)]).unwrap();
-    lab.unreachable(a).unwrap();
+    lab.report(a, vec![lab.build_observation(unsent, epoch, 1, RunnerState::Running)]).unwrap();
+    lab.mark_unreachable(a).unwrap();
     lab.kill(&[unsent], true).unwrap();
-    assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap(), [ran]);
-    assert!(!lab.state.runner(unsent).unwrap().settled, "it lives under the new boot");
+    assert_eq!(lab.confirm_reboot(a, HOLD_EXPIRED_MS).unwrap(), [ran]);
+    assert!(!lab.state.runner(unsent).unwrap().settled, "the runner was started after the reboot");
 }
 
 #[test]
@@ -95,34 +95,34 @@ fn p8_a_clones_report_does_not_end_a_runner_of_the_original() {
     let mut lab = Lab::new();
     lab.create_project("web", 3).unwrap();
     let (a, _) = lab.two_hosts(4);
-    let (runner, epoch) = lab.placed(a, OnDisconnect::Stop, true);
+    let (runner, epoch) = lab.place_runner(a, OnDisconnect::Stop, true);
     lab.connect(a, "boot-copy", 2, vec![]);
     let exit = Some(crate::Exit { reason: "shim_lost".into(), ..Default::default() });
-    let failed = lab.observed(runner, epoch, 1000, RunnerState::Failed);
+    let failed = lab.build_observation(runner, epoch, 1000, RunnerState::Failed);
     lab.report(a, vec![Observation { exit, reason: "shim_lost".into(), ..failed }]).unwrap();
     let record = lab.state.runner(runner).unwrap();
-    assert_eq!((record.state, record.lost), (RunnerState::Running, Some(Lost::HostRebooted)));
-    assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap(), [runner]);
+    assert_eq!((record.state, record.lost), (RunnerState::Running, Some(LostReason::HostRebooted)));
+    assert_eq!(lab.confirm_reboot(a, HOLD_EXPIRED_MS).unwrap(), [runner]);
 }
 
 #[test]
 fn p30_a_repeated_report_of_an_old_end_does_not_affect_a_later_start() {
     // Use cluster version 5, because from version 6 on a runner that the cluster knows only from a host's report cannot be restarted.
-    let mut lab = crate::lab::founded_at(5);
+    let mut lab = crate::lab::lab_at_cluster_version(5);
     lab.create_project("web", 3).unwrap();
     let (a, b) = lab.two_hosts(4);
     let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
-    lab.system(Command::RaiseIncarnation(raise)).unwrap();
+    lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
     let (runner, old_epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 900 });
-    lab.connect(a, "boot-a", 2, vec![lab.observed(runner, old_epoch, 3, RunnerState::Running)]);
+    lab.connect(a, "boot-a", 2, vec![lab.build_observation(runner, old_epoch, 3, RunnerState::Running)]);
     lab.connect(b, "boot-b", 2, vec![]);
     lab.restart(runner).unwrap();
-    let ended = lab.observed(runner, old_epoch, 4, RunnerState::Terminated);
+    let ended = lab.build_observation(runner, old_epoch, 4, RunnerState::Terminated);
     lab.report(a, vec![ended.clone()]).unwrap();
     let epoch = lab.assign(runner, a).unwrap();
-    lab.report(a, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
+    lab.report(a, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]).unwrap();
     lab.restart(runner).unwrap();
-    lab.report(a, vec![lab.observed(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
+    lab.report(a, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]).unwrap();
     assert_eq!(shown(&lab, runner), ShownState::Pending);
     lab.connect(a, "boot-a", 3, vec![ended]);
     assert_eq!(shown(&lab, runner), ShownState::Pending);
@@ -133,11 +133,11 @@ fn a_reboot_fails_running_runners_and_keeps_reported_exits() {
     let (mut lab, host, runner, _) = running();
     let exited = lab.launch("web", 1)[0];
     let epoch = lab.assign(exited, host).unwrap();
-    lab.connect(host, "boot-b", 2, vec![lab.observed(exited, epoch, 7, RunnerState::Terminated)]);
+    lab.connect(host, "boot-b", 2, vec![lab.build_observation(exited, epoch, 7, RunnerState::Terminated)]);
     assert_eq!(shown(&lab, runner), ShownState::Lost);
     assert_eq!(shown(&lab, exited), ShownState::Terminated);
-    assert_eq!(lab.state.host_load(host).runners, 1, "a boot id alone is no proof");
-    lab.confirm_reboot(host, HOLD_WAITED).unwrap();
+    assert_eq!(lab.state.host_load(host).runners, 1, "a new boot id does not prove that the runner is dead");
+    lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap();
     let record = lab.state.runner(runner).unwrap();
     assert_eq!((record.state, record.reason.as_str()), (RunnerState::Failed, "host_rebooted"));
 }
@@ -145,16 +145,16 @@ fn a_reboot_fails_running_runners_and_keeps_reported_exits() {
 #[test]
 fn a_confirmed_reboot_settles_a_runner_that_was_killed_while_lost() {
     let (mut lab, host, runner, epoch) = running();
-    lab.unreachable(host).unwrap();
+    lab.mark_unreachable(host).unwrap();
     lab.kill(&[runner], true).unwrap();
     lab.connect(host, "boot-a", 2, vec![]);
-    assert!(!lab.state.runner(runner).unwrap().settled, "absence proves nothing");
+    assert!(!lab.state.runner(runner).unwrap().settled, "an unlisted runner may still be alive");
     let unseen = Epoch { index: epoch.index - 1, ..epoch };
     lab.connect_seen(host, "boot-a", 3, Some(unseen), vec![]);
     assert_eq!(lab.state.host_load(host).runners, 1);
     lab.connect(host, "boot-b", 4, vec![]);
-    assert!(!lab.state.runner(runner).unwrap().settled, "it may be a copy of the machine");
-    lab.confirm_reboot(host, HOLD_WAITED).unwrap();
+    assert!(!lab.state.runner(runner).unwrap().settled, "the new boot may be a clone of the machine");
+    lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap();
     assert!(lab.state.runner(runner).unwrap().settled);
     assert_eq!(lab.state.host_load(host).runners, 0);
 }
@@ -164,37 +164,38 @@ fn p3_a_fenced_host_is_admitted_only_when_no_covered_runner_is_alive() {
     let mut lab = Lab::new();
     lab.create_project("web", 3).unwrap();
     let (a, b) = lab.two_hosts(4);
-    let (runner, epoch) = lab.placed(a, OnDisconnect::Stop, true);
-    lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
-    let alive = vec![lab.observed(runner, epoch, 1, RunnerState::Running)];
+    let (runner, epoch) = lab.place_runner(a, OnDisconnect::Stop, true);
+    lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
+    let alive = vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)];
     let connect = Command::HostConnect(lab.connect_command(a, "boot-a", 2, None, alive));
     let refused = lab.as_host(a, connect.clone()).unwrap_err();
     assert_eq!(refused.code, Code::CoveredAlive);
-    let covered: Vec<_> = query::covered(&lab.state, a).map(|start| (start.runner, start.epoch)).collect();
+    let covered: Vec<_> =
+        query::covered_epochs(&lab.state, a).map(|start| (start.runner, start.epoch)).collect();
     assert_eq!(covered, [(runner, epoch)]);
     // The host is refused even if the runner has started elsewhere by now.
     lab.assign(runner, b).unwrap();
     assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::CoveredAlive);
     let fenced_epoch = lab.state.host(a).unwrap().fenced;
-    let dead = vec![lab.observed(runner, epoch, 2, RunnerState::Failed)];
+    let dead = vec![lab.build_observation(runner, epoch, 2, RunnerState::Failed)];
     lab.connect(a, "boot-a", 3, dead);
     let host = lab.state.host(a).unwrap();
     assert!(host.host_epoch > fenced_epoch && host.fenced.is_none() && host.covered.is_empty());
-    assert_eq!(shown(&lab, runner), ShownState::Starting, "its new life goes on");
+    assert_eq!(shown(&lab, runner), ShownState::Starting, "the new start on host b is unaffected");
 }
 
 #[test]
-fn p3_a_new_host_epoch_is_the_entry_that_gave_it() {
+fn p3_a_new_host_epoch_has_the_log_index_of_the_connect_entry() {
     let mut lab = Lab::new();
     lab.create_project("web", 3).unwrap();
     let (a, _) = lab.two_hosts(4);
-    let (runner, _) = lab.placed(a, OnDisconnect::Stop, true);
-    lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
+    let (runner, _) = lab.place_runner(a, OnDisconnect::Stop, true);
+    lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
     lab.connect(a, "boot-a", 2, vec![]);
     let index = lab.state.host(a).unwrap().host_epoch.unwrap().index;
     assert_eq!(index, lab.index);
     // The runner has left this host, so a fence of the new host epoch cannot cover it.
-    assert_eq!(lab.fence(a, HOLD_WAITED, &[runner]).unwrap_err().code, Code::NotCoverable);
+    assert_eq!(lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap_err().code, Code::NotCoverable);
 }
 
 #[test]
@@ -206,7 +207,7 @@ fn p14_an_older_connection_is_refused() {
 }
 
 #[test]
-fn p8_two_boots_taking_turns_are_a_cloned_machine() {
+fn p8_alternating_boot_ids_reveal_a_cloned_machine() {
     let (mut lab, host, ..) = running();
     lab.connect(host, "boot-b", 2, vec![]);
     let connect = Command::HostConnect(lab.connect_command(host, "boot-a", 3, None, vec![]));
@@ -232,10 +233,15 @@ fn p8_a_delayed_hello_of_an_earlier_boot_is_not_taken_for_a_clone() {
 #[test]
 fn p14_an_unknown_runner_is_shown_and_can_be_killed() {
     let mut lab = Lab::new();
-    let host = lab.host("a", 4);
+    let host = lab.add_connected_host("a", 4);
     let unknown_runner = lab.fresh_runner_id();
     let epoch = Epoch { incarnation: 1, index: 2 };
-    lab.connect(host, "boot-a", 2, vec![lab.observed(unknown_runner, epoch, 4, RunnerState::Running)]);
+    lab.connect(
+        host,
+        "boot-a",
+        2,
+        vec![lab.build_observation(unknown_runner, epoch, 4, RunnerState::Running)],
+    );
     assert_eq!(lab.state.runner(unknown_runner).unwrap().reason, "orphaned");
     lab.kill(&[unknown_runner], false).unwrap();
     assert_eq!(shown(&lab, unknown_runner), ShownState::Stopping);

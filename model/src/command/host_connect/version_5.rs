@@ -1,9 +1,11 @@
-//! How cluster version 5, the first release, handles runners that are absent from the list that a host sends on connecting. Clusters that
-//! were not raised to version 6 need exactly this behaviour (rule P22 in docs/protocol.md).
+//! When a host connects, it sends a list of its runners (the commands that it runs for the cluster). This file handles the
+//! runners that are absent from that list, in the way of cluster version 5. The cluster version selects the behaviour that all
+//! nodes share. Until an operator raises it to 6, this behaviour must stay exactly as it is (rule P22 in docs/protocol.md).
 //!
-//! An epoch is one start of a runner. It is identified by the log position of the runner's placement on its host. `self.seen` is the
-//! newest position whose placements the host has received, and `self.observations` is the host's list. A runner is lost while the
-//! cluster cannot tell whether it runs.
+//! - A *placement* is the Raft log entry that assigns a runner to a host.
+//! - An *epoch* is one start of a runner. It is identified by the log position of the placement.
+//! - A runner is *lost* while the cluster cannot tell whether it runs.
+//! - `self.observations` is the host's list. The host has received all placements up to the log position `self.seen`.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +14,32 @@ use crate::end::version_5::end_by_reboot;
 use crate::event::EventKind;
 use crate::id::{Epoch, RunnerId};
 use crate::lifecycle::{HOST_REBOOTED, clear_lost};
-use crate::runner::{Lost, RunnerRecord, RunnerState};
+use crate::runner::{LostReason, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
 impl HostConnect {
-    /// Whether the runner ran under the host's earlier boot and is not listed now (rule P8). This holds even if the host's disk is an older
-    /// copy that has never seen the runner's placement. `rev` counts the reports about a runner. An entry with `rev` 0 does not count as
-    /// listed: it means only that the host has a directory for the runner.
-    fn died_with_its_boot(&self, runner: &RunnerRecord) -> bool {
-        let mut listed = self.observations.iter().filter(|o| o.rev > 0 && o.runner == runner.id);
-        runner.state != RunnerState::Starting && !listed.any(|o| Some(o.epoch) == runner.epoch)
+    /// For a host that has rebooted: whether the runner had started before the reboot and is not listed now (rule P8).
+    /// `self.seen` is deliberately ignored, because the host might have booted from an older copy of its disk, made before the
+    /// runner's placement.
+    ///
+    /// An observation's `rev` counts the host's reports about that runner. A `rev` of 0 means only that the host has a directory
+    /// for the runner, so the runner does not count as listed.
+    fn died_in_reboot(&self, runner: &RunnerRecord) -> bool {
+        let mut listed = self
+            .observations
+            .iter()
+            .filter(|observation| observation.rev > 0 && observation.runner == runner.id);
+        runner.state != RunnerState::Starting
+            && !listed.any(|observation| Some(observation.epoch) == runner.epoch)
     }
 
-    /// Handles the runners that the list lacks. Absence matters only if the host had received the placement (rule P14). After a reboot such
-    /// a runner has ended; within the same boot it is only lost.
+    /// Handles the runners that the list lacks. A runner counts as absent if the host had received its placement (rule P14), or
+    /// if it died in a reboot. An absent runner that has not ended yet is marked as lost. If the host has rebooted,
+    /// `end_by_reboot` decides instead: a runner that is to be restarted becomes lost, and any other is marked as failed.
     pub(super) fn reconcile_absent_version_5(&self, tx: &mut Tx<'_>, rebooted: bool) {
-        let listed: BTreeSet<_> = self.observations.iter().map(|o| (o.runner, o.epoch)).collect();
-        let died = |runner: &RunnerRecord| rebooted && self.died_with_its_boot(runner);
+        let listed: BTreeSet<_> =
+            self.observations.iter().map(|observation| (observation.runner, observation.epoch)).collect();
+        let died = |runner: &RunnerRecord| rebooted && self.died_in_reboot(runner);
         let absent = tx.state().runners_on(self.host).filter(|runner| {
             runner.epoch.is_some_and(|epoch| {
                 died(runner) || (Some(epoch) <= self.seen && !listed.contains(&(runner.id, epoch)))
@@ -42,13 +53,14 @@ impl HostConnect {
                 (true, true) => end_by_reboot(tx, runner),
             }
         }
-        // The host had not received these placements when it made the list, so they are not lost.
-        let unseen = tx
+        // Some runners are lost only because the host was unreachable, and the host has not received their placements yet. The
+        // list could not contain them, and the host is reachable again, so they are no longer lost.
+        let no_longer_lost = tx
             .state()
             .runners_on(self.host)
-            .filter(|runner| runner.lost == Some(Lost::HostUnreachable) && runner.epoch > self.seen);
-        let unseen: Vec<_> = unseen.cloned().collect();
-        for runner in unseen {
+            .filter(|runner| runner.lost == Some(LostReason::HostUnreachable) && runner.epoch > self.seen);
+        let no_longer_lost: Vec<_> = no_longer_lost.cloned().collect();
+        for runner in no_longer_lost {
             clear_lost(tx, runner);
         }
         if rebooted {
@@ -56,21 +68,22 @@ impl HostConnect {
         }
     }
 
-    /// Gives a new epoch to each runner whose placement the host has not received. Such a runner will run under the new boot, so it must
-    /// not keep its old epoch: a later confirmation of the reboot ends every epoch from before it (rule P8).
+    /// Gives a new epoch to each runner whose placement the rebooted host has not received. So far the reboot is only the host's
+    /// claim. A later command, `ConfirmReboot`, confirms it and ends the epochs that began before the reboot (rule P8). These
+    /// runners will start only after the reboot, so they must not keep their old epochs.
     fn renew_epoch_for_new_boot(&self, tx: &mut Tx<'_>, listed: &BTreeSet<(RunnerId, Epoch)>) {
-        let unsent = tx.state().runners_on(self.host).filter(|runner| {
-            let unlisted = runner.epoch.is_some_and(|epoch| !listed.contains(&(runner.id, epoch)));
+        let not_received = tx.state().runners_on(self.host).filter(|runner| {
+            let is_unlisted = runner.epoch.is_some_and(|epoch| !listed.contains(&(runner.id, epoch)));
             runner.state == RunnerState::Starting
                 && runner.lost.is_none()
                 && runner.epoch > self.seen
-                && unlisted
+                && is_unlisted
         });
-        let unsent: Vec<_> = unsent.cloned().collect();
-        for runner in unsent {
+        let not_received: Vec<_> = not_received.cloned().collect();
+        for runner in not_received {
             // `tx.epoch()` is the log position of the entry that is being applied.
             let runner = RunnerRecord { epoch: Some(tx.epoch()), ..runner };
-            tx.runner_event(EventKind::RunnerPlaced, &runner, HOST_REBOOTED);
+            tx.emit_runner_event(EventKind::RunnerPlaced, &runner, HOST_REBOOTED);
             tx.put_runner(runner);
         }
     }

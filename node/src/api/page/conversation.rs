@@ -1,5 +1,9 @@
-//! The `GetConversation` call, which gives the web page a session's messages, a page at a time. They are read from the session's
-//! journals. Each start (epoch) of the session writes one journal, and the conversation is a chain of parts of these journals.
+//! The `GetConversation` call, which gives the web UI the messages of a session (a conversation with a coding agent), one page at
+//! a time.
+//!
+//! Each start of the session, called an *epoch*, writes its own *journal*: an append-only file of records. A new epoch continues
+//! from some position in an earlier journal, not always from its end. The conversation therefore consists of *parts*, each of
+//! which is a journal from its beginning up to some position.
 
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Point, Record};
@@ -9,16 +13,18 @@ use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 
-/// The text of a longer message is truncated.
+/// The maximum length of a message's text. Longer text is truncated.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// The size limit of a response. The message that brings the total to this size or above is the last one in the response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Counted for each message in addition to its text, so that many empty messages also reach the size limit of a response.
 const MESSAGE_OVERHEAD: usize = 64;
-/// The most journal records that one call reads. Most records hold the agent program's raw transcript and are skipped, so the size limit
-/// alone would not bound the work.
+/// The most journal records that one call reads. Most records hold the coding agent's raw transcript and are skipped, so the size
+/// limit alone would not bound the work.
 const RECORDS_MAX: usize = 20_000;
 
-/// A reader's position in the journals, and the number of the conversation's turn at that position.
+/// How far the client has read: a position in the journals, and the number of the turn there. A turn is one message to the coding
+/// agent and all the work that follows from it.
 #[derive(Debug, Clone, Copy)]
 struct Cursor {
     position: Point,
@@ -33,37 +39,47 @@ impl Cursor {
         Some(Self { position, turn: turn.parse().ok()? })
     }
 
-    /// Returns the index of the part that contains the cursor. Each part is given by its end. Returns `None` if the session was resumed
-    /// from an earlier position, as after the loss of a host; the reader must then start again.
-    fn part_index(self, parts: &[Point]) -> Option<usize> {
-        parts.iter().position(|part| part.epoch == self.position.epoch && self.position.offset <= part.offset)
+    /// Returns the index of the part that contains the cursor. `part_ends` has the end position of each part.
+    ///
+    /// Returns `None` if the cursor is no longer in the conversation, and the client must start again. That happens when the
+    /// session was resumed from a position before the cursor, for example because the machine that ran it had failed.
+    fn part_index(self, part_ends: &[Point]) -> Option<usize> {
+        part_ends
+            .iter()
+            .position(|end| end.epoch == self.position.epoch && self.position.offset <= end.offset)
     }
 }
 
 impl Api {
     pub(crate) async fn get_conversation(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: GetConversationRequest,
     ) -> Result<GetConversationResponse, ApiError> {
-        let id = self.readable_session(&who, request.session).await?.id;
-        Box::pin(self.messages(&id, Cursor::parse(&request.cursor))).await
+        let session_id = self.get_session_checked(&caller, request.session).await?.id;
+        Box::pin(self.read_message_page(&session_id, Cursor::parse(&request.cursor))).await
     }
 
     /// Reads one page of messages from `cursor` on, or from the beginning if there is no valid cursor.
-    async fn messages(&self, id: &str, cursor: Option<Cursor>) -> Result<GetConversationResponse, ApiError> {
-        // The end of the newest journal is the end of the conversation.
-        let end = conversation::ends(&self.sessions, id).await?.pop();
-        let mut parts = conversation::parts(&self.sessions, id, end).await?;
-        let continued = cursor.and_then(|cursor| Some((cursor.part_index(&parts)?, cursor)));
+    async fn read_message_page(
+        &self,
+        session_id: &str,
+        cursor: Option<Cursor>,
+    ) -> Result<GetConversationResponse, ApiError> {
+        // `self.sessions` is the store that holds the journals. The end of the newest journal is the end of the conversation.
+        let end = conversation::journal_ends(&self.sessions, session_id).await?.pop();
+        let mut part_ends = conversation::parts(&self.sessions, session_id, end).await?;
+        let valid_cursor = cursor.and_then(|cursor| Some((cursor.part_index(&part_ends)?, cursor)));
         let (first_part, mut cursor) =
-            continued.unwrap_or_else(|| (0, Cursor { position: Point::default(), turn: 1 }));
-        let mut records = Records::of(id, parts.split_off(first_part)).skipping(cursor.position.offset);
-        let mut response = GetConversationResponse { reset: continued.is_none(), ..Default::default() };
+            valid_cursor.unwrap_or_else(|| (0, Cursor { position: Point::default(), turn: 1 }));
+        let mut records =
+            Records::from_parts(session_id, part_ends.split_off(first_part)).skipping(cursor.position.offset);
+        // `reset` tells the client that this page starts at the beginning of the conversation.
+        let mut response = GetConversationResponse { reset: valid_cursor.is_none(), ..Default::default() };
         let (mut response_bytes, mut record_count) = (0, 0);
         while let Some(record) = records.next(&self.sessions).await? {
             match record {
-                Record::Turn(ended_turns) => cursor.turn = ended_turns.saturating_add(1),
+                Record::Turn(completed_turns) => cursor.turn = completed_turns.saturating_add(1),
                 Record::Said { role, mut text } => {
                     let truncated = text.len() > MESSAGE_BYTES_MAX;
                     text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
@@ -72,7 +88,7 @@ impl Api {
                 }
                 _ => {}
             }
-            (cursor.position, record_count) = (records.place(), record_count + 1);
+            (cursor.position, record_count) = (records.position(), record_count + 1);
             if response_bytes >= RESPONSE_BYTES_MAX || record_count == RECORDS_MAX {
                 response.more = true;
                 break;

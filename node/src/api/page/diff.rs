@@ -1,5 +1,6 @@
-//! The `GetDiff` call, which shows the web page how a session has changed its files. The node compares two checkpoints, which are stored
-//! snapshots of the session's files in git format. A turn is one message to the coding agent and the work that follows it.
+//! The `GetDiff` call, with which the web UI shows how a coding agent's session has changed its files. The node compares two
+//! *checkpoints*: snapshots of the session's files, in git format. Hosts upload checkpoints to the *session store* on the nodes.
+//! A *turn* is one message to the coding agent and the work that follows it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,9 +8,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use stratavore_journal::compare::Comparison;
-use stratavore_journal::conversation::{self, Records, is_of_turn};
+use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::trees::Trees;
-use stratavore_journal::{Mark, Record, progress};
+use stratavore_journal::{CheckpointRecord, Record, progress};
 use stratavore_model::{Code, Millis, Rejected};
 use stratavore_proto::v1::{
     self, ChangedFile, GetDiffRequest, GetDiffResponse, Session, attach_response, tunnel_open, tunnel_request,
@@ -25,23 +26,24 @@ use crate::convert::id;
 const PATCH_BYTES_MAX: usize = 1 << 20;
 const FILES_MAX: usize = 2000;
 const PATH_BYTES_MAX: usize = 512;
-/// The size limit for both checkpoints with their git history. For a larger session the user must run the diff in a clone of the
-/// repository.
+/// The limit on the total size of the git packs that hold the two checkpoints and their history. For a larger session, the user
+/// must run the diff in a clone of the repository.
 const PACK_BYTES_MAX: u64 = 512_000_000;
 /// How long to wait for the session's host to take a checkpoint.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for other comparisons to release the [`DiffDir`].
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The directory in which a node compares checkpoints. It is locked for one comparison at a time, so that git does not starve Raft of CPU
-/// and disk.
+/// The directory in which a node compares checkpoints. It is locked for one comparison at a time, so that git does not starve
+/// Raft of CPU and disk.
 #[derive(Debug)]
 pub(crate) struct DiffDir(Arc<Mutex<PathBuf>>);
 
 impl DiffDir {
     pub(crate) fn new(data_dir: &Path) -> Self {
         let dir = data_dir.join("diff");
-        // Leftovers of a killed node may belong to a session that has since been deleted.
+        // A node that was killed might have left files here. Remove them, since they could belong to a session that has been
+        // deleted.
         std::fs::remove_dir_all(&dir).ok();
         Self(Arc::new(Mutex::new(dir)))
     }
@@ -67,6 +69,7 @@ impl Drop for DiffDirGuard {
     }
 }
 
+/// Whether the host's last message in answer to a checkpoint request reports success.
 fn is_success(end: &v1::AttachExit) -> bool {
     end.exit.as_ref().is_some_and(|exit| exit.code == Some(0))
 }
@@ -74,40 +77,44 @@ fn is_success(end: &v1::AttachExit) -> bool {
 impl Api {
     pub(crate) async fn get_diff(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: GetDiffRequest,
     ) -> Result<GetDiffResponse, ApiError> {
-        let session = self.readable_session(&who, request.session).await?;
+        let session = self.get_session_checked(&caller, request.session).await?;
         let summary = session.summary.clone().unwrap_or_default();
         let mut response = GetDiffResponse::default();
-        // A session that has ended may still have unstored files on its host, until the host reports it as closed. A "found" session
-        // exists only in the session store, and has no host to ask.
-        let may_have_newer_files = session.live || (!summary.closed && session.state != "found");
-        if request.fresh && may_have_newer_files && !session.host.is_empty() {
-            let stored =
-                tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.request_checkpoint(who, &session.id))).await;
-            if stored != Ok(true) {
-                response
-                    .notes
-                    .push("Its host did not store the current files, so these may be older.".into());
+        // A running (`live`) session might have newer files on its host. The same is true of an ended session until the host has
+        // stored everything and reports it as `closed`. The state "found" means that only the session store knows the session, so
+        // there is no host to ask.
+        let might_have_newer_files = session.live || (!summary.closed && session.state != "found");
+        // With `fresh`, the caller asks that the host first stores the current files.
+        if request.fresh && might_have_newer_files && !session.host.is_empty() {
+            let was_stored =
+                tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.request_checkpoint(caller, &session.id)))
+                    .await;
+            if was_stored != Ok(true) {
+                let note =
+                    "The session's host did not store the current files, so the files shown may be older.";
+                response.notes.push(note.into());
             }
         }
         // `problem` says why the session cannot be stored at the moment.
         response.notes.extend(Some(summary.problem).filter(|problem| !problem.is_empty()));
-        let Some(comparison) = Box::pin(self.checkpoints(&session.id, request.turn)).await? else {
-            response.notes.push("No files are stored for this yet.".into());
+        let Some(comparison) = Box::pin(self.find_checkpoints(&session.id, request.turn)).await? else {
+            response.notes.push("No files are stored for this session or turn yet.".into());
             return Ok(response);
         };
         let Comparison(_, to) = &comparison;
         if request.turn > 0 && to.turn > request.turn {
-            response
-                .notes
-                .push(format!("This turn was stored together with the ones up to turn {}.", to.turn));
+            let note =
+                format!("This turn has no checkpoint of its own, so the diff extends to turn {}.", to.turn);
+            response.notes.push(note);
         }
         if !to.checkpoint.left_out.is_empty() {
-            response.notes.push(format!("Left out: {}", to.checkpoint.left_out.join(", ")));
+            let paths = to.checkpoint.left_out.join(", ");
+            response.notes.push(format!("Paths left out of the checkpoint: {paths}"));
         }
-        response.stored_at_unix_ms = id::millis(Millis(to.at_ms));
+        response.stored_at_unix_ms = id::millis_to_proto(Millis(to.at_ms));
         if !comparison.is_empty() {
             Box::pin(self.compare(&session, comparison, &mut response)).await?;
         }
@@ -116,12 +123,12 @@ impl Api {
 
     /// Asks the session's host to take a checkpoint now. The request goes through a tunnel, a stream that the node relays
     /// to the host. Returns whether the checkpoint was taken.
-    async fn request_checkpoint(&self, who: Authorized<Operate>, session: &str) -> bool {
+    async fn request_checkpoint(&self, caller: Authorized<Operate>, session: &str) -> bool {
         let purpose = Some(tunnel_open::Purpose::Checkpoint(true));
         let open = tunnel_request::Message::Open(v1::TunnelOpen { session_id: session.into(), purpose });
         // Keep the request stream open, since the host treats its end as a disconnect.
         let requests = stream::iter([v1::TunnelRequest { message: Some(open) }]).chain(stream::pending());
-        let Ok(mut responses) = Box::pin(self.tunnel(who, requests)).await else { return false };
+        let Ok(mut responses) = Box::pin(self.tunnel(caller, requests)).await else { return false };
         while let Some(Ok(response)) = responses.next().await {
             if let Some(attach_response::Message::Exit(end)) = response.message {
                 return is_success(&end);
@@ -130,20 +137,22 @@ impl Api {
         false
     }
 
-    /// Finds the checkpoints before and after a turn. Turn 0 means the whole session. In that case, and for a turn that has not ended,
-    /// the second checkpoint is the newest one.
-    async fn checkpoints(&self, session: &str, turn: u32) -> Result<Option<Comparison>, ApiError> {
-        // Each start of a session writes its own journal of records. The conversation ends where the newest journal ends.
-        let end = conversation::ends(&self.sessions, session).await?.pop();
+    /// Finds the checkpoints before and after a turn. Turn 0 means the whole session. For turn 0, and for a turn that has not
+    /// ended, the second checkpoint is the session's newest checkpoint.
+    async fn find_checkpoints(&self, session: &str, turn: u32) -> Result<Option<Comparison>, ApiError> {
+        // Each time a session is started or resumed, it writes a new journal: a list of records in the session store. Read the
+        // session's records up to the end of the newest journal.
+        let end = conversation::journal_ends(&self.sessions, session).await?.pop();
         let mut records = Records::until(&self.sessions, session, end).await?;
-        let (mut from, mut to) = (None::<Mark>, None);
+        // The first checkpoint for which `covers_turn` is true has the files as of the end of the given turn.
+        let (mut from, mut to) = (None::<CheckpointRecord>, None);
         while let Some(record) = records.next(&self.sessions).await? {
-            let Record::Checkpoint(mark) = record else { continue };
-            if from.is_none() && is_of_turn(&mark, turn.saturating_sub(1)) {
-                from = Some((*mark).clone());
+            let Record::Checkpoint(checkpoint) = record else { continue };
+            if from.is_none() && covers_turn(&checkpoint, turn.saturating_sub(1)) {
+                from = Some((*checkpoint).clone());
             }
-            let is_last = turn > 0 && is_of_turn(&mark, turn);
-            to = Some(*mark);
+            let is_last = turn > 0 && covers_turn(&checkpoint, turn);
+            to = Some(*checkpoint);
             if is_last {
                 break;
             }
@@ -158,14 +167,18 @@ impl Api {
         comparison: Comparison,
         response: &mut GetDiffResponse,
     ) -> Result<(), ApiError> {
-        if comparison.bytes() > PACK_BYTES_MAX {
-            let (size, limit) = (progress::bytes(comparison.bytes()), progress::bytes(PACK_BYTES_MAX));
-            let message =
-                format!("its files and their history take {size}, and a node compares at most {limit}");
-            let next =
+        if comparison.download_size() > PACK_BYTES_MAX {
+            let (size, limit) =
+                (progress::format_size(comparison.download_size()), progress::format_size(PACK_BYTES_MAX));
+            let message = format!(
+                "the session's files and their history take {size}, and a node compares at most {limit}"
+            );
+            let advice =
                 format!("run `stratavore sessions diff {}` in a clone of the repository", session.name);
-            return Err(Rejected::new(Code::TooMany, message, next).into());
+            return Err(Rejected::new(Code::TooMany, message, advice).into());
         }
+        // `Trees` says where the checkpoints' git packs are in the session store. Packs that the project's sessions share are
+        // stored under the project. The others are stored under the session's id.
         let (trees, dir) =
             (Trees { scope: &session.id, project: &session.project }, self.diff_dir.lock().await?);
         let difference = Box::pin(comparison.run(&self.sessions, trees, dir, PATCH_BYTES_MAX)).await?;

@@ -1,5 +1,6 @@
-//! `PageService`: the API calls that exist for the web page. They return the overview of all sessions, and one session's conversation,
-//! diff and costs.
+//! `PageService`: the API calls that exist for the web page. They return an overview of all sessions, and one session's
+//! conversation, file changes (diff) and costs. A *session* is one conversation with a coding agent such as Claude Code, together
+//! with its files.
 
 mod conversation;
 mod diff;
@@ -20,38 +21,61 @@ use crate::api::error::ApiError;
 use crate::convert;
 
 pub(crate) use diff::DiffDir;
-pub(crate) use overview::Overview;
+pub(crate) use overview::OverviewCache;
+
+/// The usage (model tokens and their cost) that one line of a session's bill adds up.
+#[derive(Default)]
+struct UsageSums {
+    total: Usage,
+    /// The part of `total` whose token counts are estimates.
+    estimated: Usage,
+    /// The part of `total` that has no known price.
+    unpriced: Usage,
+}
 
 impl Api {
-    /// Looks a session up by name or id, and checks that the caller may read it.
-    async fn readable_session(&self, who: &Authorized<Operate>, name: String) -> Result<Session, ApiError> {
-        let found = Box::pin(self.get_session(who.clone(), GetSessionRequest { session: name })).await?;
-        Ok(found.session.unwrap_or_default())
+    /// Looks a session up by name or id, and checks that the caller is allowed to read it. Sessions have private content, so
+    /// reading one needs the `Operate` permission.
+    async fn get_session_checked(
+        &self,
+        caller: &Authorized<Operate>,
+        name_or_id: String,
+    ) -> Result<Session, ApiError> {
+        let response =
+            Box::pin(self.get_session(caller.clone(), GetSessionRequest { session: name_or_id })).await?;
+        Ok(response.session.unwrap_or_default())
     }
 
     pub(crate) async fn get_session_costs(
         &self,
-        who: Authorized<Operate>,
+        caller: Authorized<Operate>,
         request: GetSessionCostsRequest,
     ) -> Result<GetSessionCostsResponse, ApiError> {
-        let session = self.readable_session(&who, request.session).await?;
-        // The key is the model, and whether a subscription pays for it.
-        // The three sums are all usage, the part with estimated counts, and the part without a known price.
-        let mut sums = BTreeMap::<(String, bool), [Usage; 3]>::new();
+        let session = self.get_session_checked(&caller, request.session).await?;
+        // The map's key is the language model's name, and whether a subscription covers the usage.
+        let mut sums = BTreeMap::<(String, bool), UsageSums>::new();
         self.raft.read(|state| {
+            // A *meter* records the usage of one run of the session, as a list of *readings*. Each reading has an amount
+            // (`usage`) and an `item`, which says which model was used and how the amount is billed.
             for reading in spending::meters(state, Some(&session.id)).flat_map(|meter| &meter.readings) {
                 let item = &reading.item;
                 let sum = sums.entry((item.model.clone(), item.subscription)).or_default();
-                let counted = sum.iter_mut().zip([true, item.estimated, item.unpriced]);
-                counted.filter(|(_, applies)| *applies).for_each(|(sum, _)| *sum = sum.plus(reading.usage));
+                sum.total = sum.total.plus(reading.usage);
+                if item.estimated {
+                    sum.estimated = sum.estimated.plus(reading.usage);
+                }
+                if item.unpriced {
+                    sum.unpriced = sum.unpriced.plus(reading.usage);
+                }
             }
         });
-        let lines = sums.into_iter().map(|((model, subscription), [all, estimated, unpriced])| BillLine {
+        let lines = sums.into_iter().map(|((model, subscription), sum)| BillLine {
+            // `group` holds the values by which the lines are grouped, here only the model.
             group: vec![model],
             subscription,
-            usage: Some(convert::spending::usage(all)),
-            estimated_tokens: estimated.tokens(),
-            unpriced_tokens: unpriced.tokens(),
+            usage: Some(convert::spending::usage_to_proto(sum.total)),
+            estimated_tokens: sum.estimated.tokens(),
+            unpriced_tokens: sum.unpriced.tokens(),
         });
         Ok(GetSessionCostsResponse { lines: lines.collect() })
     }

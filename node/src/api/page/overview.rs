@@ -1,6 +1,10 @@
-//! The `GetOverview` call, with which the web page follows the list of all sessions and runners by long polling. All clients of a node
-//! share one [`Table`], which a background task updates as long as clients keep asking. A client holds only a cursor into that table.
-//! Each reply is an ordinary response and not a stream, so a buffering proxy cannot delay it.
+//! The `GetOverview` call, which the web page long-polls to keep its list up to date. The list has a row for each session (a
+//! conversation with a coding agent) and each other runner (a command that the cluster runs). All clients of a node share one
+//! [`Table`] of these rows, which a background task updates as long as clients keep asking. A client holds only a cursor into
+//! that table. Each reply is an ordinary response and not a stream, so a buffering proxy cannot delay it.
+//!
+//! A *topic*, such as `host`, is a kind of data that the page shows outside the list. A reply also names the topics that have
+//! changed, so that the client can fetch that data again.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -25,13 +29,16 @@ use crate::server::tasks::TaskKind;
 
 /// The longest time for which a request waits for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);
-/// The time between two passes over all rows. They find changes that no applied batch names, such as a state that expires as the
-/// cluster's time advances. A table that nobody asked for in this time is dropped.
+/// The time between two full passes, each of which rebuilds all rows. Between passes, a row is rebuilt only when a batch of
+/// applied Raft entries names its session or runner. A full pass catches the other changes, such as a status that expires as the
+/// cluster's clock advances.
+///
+/// This is also how long the table is kept after the last request for it.
 const PASS_PERIOD: Duration = Duration::from_secs(60);
-/// The most rows that are built in one read of the state, since a read delays the application of Raft entries.
+/// The maximum number of rows that are built in one read of the replicated state. Raft entries cannot be applied during a read.
 const ROWS_PER_READ: usize = 256;
-/// The pause after a change that the client may not see, so that a busy project does not wake the clients of all other projects each
-/// time.
+/// How long a waiting request pauses after it has found nothing new for its client. Without the pause, every change in a busy
+/// project would wake the requests of all clients, even of those that are not allowed to see that project.
 const RECHECK_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -43,17 +50,18 @@ struct SharedTable {
     requested_at: Instant,
 }
 
-/// The node's shared table, while it is in use.
+/// Holds the node's shared table, or `None` while no client uses it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Overview(Arc<Mutex<Option<SharedTable>>>);
+pub(crate) struct OverviewCache(Arc<Mutex<Option<SharedTable>>>);
 
-impl Overview {
-    /// Returns the table and its id, and starts the task that maintains it if none is running.
+impl OverviewCache {
+    /// Returns the table's id and the table. If there is no table, this creates one and starts the task that maintains it.
     fn subscribe(&self, api: &Api) -> (Uuid, watch::Receiver<Table>) {
         let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let shared = shared.get_or_insert_with(|| {
             let (sender, table) = watch::channel(Table::default());
-            let (stop, work) = (api.tasks.token().clone(), self.clone().maintain(api.raft.clone(), sender));
+            let (stop, work) =
+                (api.tasks.cancellation_token().clone(), self.clone().maintain(api.raft.clone(), sender));
             api.tasks.spawn_infallible(TaskKind::Subscription, async move {
                 stop.run_until_cancelled(work).await;
             });
@@ -64,32 +72,36 @@ impl Overview {
     }
 
     /// Drops the table if no client has asked for it lately, and returns whether it did.
-    fn end_if_unused(&self) -> bool {
+    fn drop_table_if_unused(&self) -> bool {
         let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         shared.take_if(|shared| shared.requested_at.elapsed() >= PASS_PERIOD).is_some()
     }
 
     async fn maintain(self, raft: Handle, table: watch::Sender<Table>) {
         // Subscribe before the first pass, so that no change is missed.
-        let mut changes = raft.changes();
+        let mut changes = raft.subscribe_to_changes();
         let mut needs_full_pass = true;
-        while !self.end_if_unused() {
+        while !self.drop_table_if_unused() {
             if std::mem::take(&mut needs_full_pass) {
                 let mut keys: BTreeSet<Key> = table.borrow().keys().collect();
                 keys.extend(raft.read(all_keys));
-                update(&raft, &table, keys).await;
+                rebuild_rows(&raft, &table, keys).await;
+                // `is_filled` says that the first pass has finished. Set it, and if it was not set before, wake the requests
+                // that wait for it.
                 table.send_if_modified(|table| !std::mem::replace(&mut table.is_filled, true));
             }
             let next_pass = Instant::now() + PASS_PERIOD;
             while let Ok(received) = timeout_at(next_pass, changes.recv()).await {
-                // Rows are computed from the state alone, so they cannot change while nothing is applied.
+                // Rows depend only on the replicated state, which includes the cluster's clock. Another full pass is therefore
+                // needed only if Raft entries have been applied since the last pass.
                 needs_full_pass = true;
                 match received {
                     Ok(batch) if !batch.state_replaced => apply_batch(&raft, &table, &batch).await,
                     Err(RecvError::Closed) => return,
                     Ok(_) | Err(RecvError::Lagged(_)) => {
                         // Batches were missed, or a snapshot replaced the state, so anything may have changed.
-                        changes = raft.changes();
+                        changes = raft.subscribe_to_changes();
+                        // The special topic "all" tells clients that any topic might have changed.
                         table.send_modify(|table| table.mark_topic_changed("all"));
                         break;
                     }
@@ -100,18 +112,24 @@ impl Overview {
 }
 
 fn all_keys(state: &State) -> Vec<Key> {
-    state.runners().map(Key::of).chain(state.sessions().map(|session| Key::Session(session.id))).collect()
+    state
+        .runners()
+        .map(Key::for_runner)
+        .chain(state.sessions().map(|session| Key::Session(session.id)))
+        .collect()
 }
 
 async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &AppliedBatch) {
     let mut keys: BTreeSet<Key> = batch.sessions.iter().copied().map(Key::Session).collect();
     if !batch.runners.is_empty() {
         raft.read(|state| {
-            keys.extend(batch.runners.iter().map(|id| state.runner(*id).map_or(Key::Runner(*id), Key::of)));
+            keys.extend(
+                batch.runners.iter().map(|id| state.runner(*id).map_or(Key::Runner(*id), Key::for_runner)),
+            );
         });
     }
-    update(raft, table, keys).await;
-    // A topic is the part of an event's type before the dot. Clients are told which topics have had events.
+    rebuild_rows(raft, table, keys).await;
+    // An event changes the topic that is named by the part of the event's kind before the dot.
     let topics: BTreeSet<_> =
         batch.events.iter().filter_map(|event| event.kind.as_str().split('.').next()).collect();
     if !topics.is_empty() {
@@ -119,10 +137,12 @@ async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &Applie
     }
 }
 
-/// Rebuilds the rows with these keys from the state.
-async fn update(raft: &Handle, table: &watch::Sender<Table>, keys: BTreeSet<Key>) {
+/// Rebuilds the rows with these keys from the replicated state. An entry of the table is a row together with the data that
+/// decides who can see it.
+async fn rebuild_rows(raft: &Handle, table: &watch::Sender<Table>, keys: BTreeSet<Key>) {
     for chunk in Vec::from_iter(keys).chunks(ROWS_PER_READ) {
-        let entries: Vec<_> = raft.read(|state| chunk.iter().map(|key| (*key, key.entry(state))).collect());
+        let entries: Vec<_> =
+            raft.read(|state| chunk.iter().map(|key| (*key, key.build_entry(state))).collect());
         table.send_if_modified(|table| {
             let before = table.revision();
             entries.into_iter().for_each(|(key, entry)| table.set(key, entry));
@@ -134,43 +154,47 @@ async fn update(raft: &Handle, table: &watch::Sender<Table>, keys: BTreeSet<Key>
     }
 }
 
-/// Parses `{prefix}ROWS.REMOVALS`, the table revisions up to which a client has the rows and the removals. Returns `None` for a cursor
-/// with another prefix.
+/// Parses a cursor of the form `{prefix}ROWS.REMOVALS`. Both numbers are revisions of the table: the client has received all
+/// changed rows up to revision `ROWS`, and all removals of rows up to revision `REMOVALS`. Returns `None` if the cursor is
+/// malformed or has another prefix.
 fn parse_cursor(cursor: &str, prefix: &str) -> Option<Position> {
     let (rows, removals) = cursor.strip_prefix(prefix)?.split_once('.')?;
-    Some(Position { rows: rows.parse().ok()?, removals: removals.parse().ok()? })
+    Some(Position { rows_revision: rows.parse().ok()?, removals_revision: removals.parse().ok()? })
 }
 
 impl Api {
     pub(crate) async fn get_overview(
         &self,
-        who: Authorized<Read>,
+        caller: Authorized<Read>,
         request: GetOverviewRequest,
     ) -> Result<GetOverviewResponse, ApiError> {
-        let stopped = || ApiError::from(ReadError::Unavailable("this node is stopping".into()));
+        let stopping_error = || ApiError::from(ReadError::Unavailable("this node is stopping".into()));
         let (table_id, mut table) = self.overview.subscribe(self);
-        table.wait_for(|table| table.is_filled).await.map(drop).map_err(|_| stopped())?;
+        table.wait_for(|table| table.is_filled).await.map(drop).map_err(|_| stopping_error())?;
         let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
         loop {
+            // A node whose state differs from the majority's is quarantined, and must not serve requests.
             self.check_not_quarantined()?;
-            let roles = self.raft.read(|state| who.roles(state).clone());
-            // The roles decide which rows a client sees, so a change of roles must invalidate the cursor too.
+            let roles = self.raft.read(|state| caller.roles(state).clone());
+            // A cursor is valid only for this table and for the caller's current roles, because the roles decide which rows the
+            // caller sees. The cursor's prefix is therefore a hash of the table's id and the roles.
             let mut hasher = DefaultHasher::new();
             (table_id, format!("{roles:?}")).hash(&mut hasher);
             let prefix = format!("{:x}.", hasher.finish());
-            let (mut response, reached) =
-                table.borrow_and_update().since(parse_cursor(&request.cursor, &prefix), &roles);
+            let (mut response, new_position) =
+                table.borrow_and_update().updates_since(parse_cursor(&request.cursor, &prefix), &roles);
             if response != GetOverviewResponse::default() || Instant::now() >= deadline {
                 // How long ago a quorum confirmed that this node's state is up to date.
-                let age = self.raft.confirmed().unwrap_or(self.started).elapsed();
-                response.cursor = format!("{prefix}{}.{}", reached.rows, reached.removals);
+                let age = self.raft.last_quorum_confirmation().unwrap_or(self.started_at).elapsed();
+                response.cursor =
+                    format!("{prefix}{}.{}", new_position.rows_revision, new_position.removals_revision);
                 response.age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-                response.time_unix_ms = id::millis(self.raft.read(|state| self.time(state)));
+                response.time_unix_ms = id::millis_to_proto(self.raft.read(|state| self.current_time(state)));
                 return Ok(response);
             }
             sleep(RECHECK_PAUSE).await;
             tokio::select! {
-                changed = table.changed() => changed.map_err(|_| stopped())?,
+                changed = table.changed() => changed.map_err(|_| stopping_error())?,
                 () = sleep_until(deadline) => {}
             }
         }

@@ -1,4 +1,5 @@
-//! Builds the rows of the web page's overview: one for each session, and one for each runner that has no session.
+//! Builds the rows of the web page's overview: one for each session, and one for each runner that has no session. A *runner* is a
+//! command that the cluster runs. A *session* is a conversation of a coding agent, and has at most one live runner at a time.
 
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;
@@ -9,6 +10,8 @@ use crate::convert::id;
 
 /// The length limit of a row's title and of its detail.
 const TEXT_BYTES_MAX: usize = 200;
+/// How many words of a command line a row shows.
+const COMMAND_WORDS_MAX: usize = 20;
 
 /// Identifies the session or runner that a row shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,13 +21,14 @@ pub(super) enum Key {
 }
 
 impl Key {
-    /// A runner of a session is shown as that session.
-    pub(super) fn of(runner: &RunnerRecord) -> Self {
+    /// The key of the row that shows `runner`. If the runner belongs to a session, that is the session's row.
+    pub(super) fn for_runner(runner: &RunnerRecord) -> Self {
         runner.spec.session.as_ref().map_or(Self::Runner(runner.id), |session| Self::Session(session.id))
     }
 
-    /// Builds the row, or returns `None` if the session or runner no longer exists.
-    pub(super) fn entry(self, state: &State) -> Option<Entry> {
+    /// Builds an [`Entry`]: the row, and the data that decides who can see it. Returns `None` if the session or runner no longer
+    /// exists.
+    pub(super) fn build_entry(self, state: &State) -> Option<Entry> {
         match self {
             Self::Session(id) => {
                 let session = state.session(id).filter(|session| !session.deleted);
@@ -36,14 +40,16 @@ impl Key {
 }
 
 fn session_entry(record: &SessionRecord, state: &State) -> Entry {
-    let (owner, summary) = (record.owner(state), &record.summary);
-    // The owner is the session's current runner. Without one, show the host on which the session last ran.
-    let host = owner.map_or_else(|| record.resume_point.map(|point| point.host), |owner| owner.host);
-    let failure =
+    let (live_runner, summary) = (record.owning_runner(state), &record.summary);
+    // If the session has no live runner, show the host on which it last ran. Its `resume_point` records that host.
+    let host = live_runner.map_or_else(|| record.resume_point.map(|point| point.host), |runner| runner.host);
+    // `record.runner` is the session's most recent runner, even if that runner has ended.
+    let exit_detail =
         record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
+    // What the session is waiting for, or its error message.
     let detail = record.detail(state);
-    // The row shows the first of these that is not empty.
-    let details = [detail.as_str(), failure.unwrap_or_default(), summary.last_sentence.as_str()];
+    // The row's `detail`, a short status text, is the first of these that is not empty.
+    let details = [detail.as_str(), exit_detail.unwrap_or_default(), summary.last_sentence.as_str()];
     let command = command_line(&record.spec);
     let row = OverviewRow {
         id: record.id.to_string(),
@@ -56,14 +62,15 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         title: if summary.title.is_empty() { command.clone() } else { truncate(&summary.title) },
         detail: details.into_iter().find(|text| !text.is_empty()).map(truncate).unwrap_or_default(),
         created_by: record.created_by.to_string(),
-        active_at_unix_ms: id::millis(record.active_at),
-        live: owner.is_some(),
+        active_at_unix_ms: id::millis_to_proto(record.active_at),
+        live: live_runner.is_some(),
         priority: record.spec.priority,
         turns: summary.turns,
         files_changed: summary.files_changed,
         tokens: summary.tokens(),
     };
-    // People with only the viewer role may not read the conversation, so they see the command as the title.
+    // People with only the viewer role are not allowed to read the conversation, and the summary's title comes from it. They see
+    // the command as the title instead.
     Entry { project: record.project.clone(), row, title_for_viewers: Some(command) }
 }
 
@@ -91,7 +98,9 @@ fn runner_entry(record: &RunnerRecord, state: &State) -> Entry {
         title: command_line(&record.spec),
         detail,
         created_by: record.created_by.to_string(),
-        active_at_unix_ms: id::millis(record.ended_at.or(record.started_at).unwrap_or(record.created_at)),
+        active_at_unix_ms: id::millis_to_proto(
+            record.ended_at.or(record.started_at).unwrap_or(record.created_at),
+        ),
         live: record.is_live(),
         priority: record.spec.priority,
         ..OverviewRow::default()
@@ -100,7 +109,9 @@ fn runner_entry(record: &RunnerRecord, state: &State) -> Entry {
 }
 
 fn command_line(spec: &RunnerSpec) -> String {
-    truncate(&spec.command.iter().take(20).map(|word| truncate(word)).collect::<Vec<_>>().join(" "))
+    truncate(
+        &spec.command.iter().take(COMMAND_WORDS_MAX).map(|word| truncate(word)).collect::<Vec<_>>().join(" "),
+    )
 }
 
 fn truncate(text: &str) -> String {

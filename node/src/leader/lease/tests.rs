@@ -11,7 +11,7 @@ const TTL_MS: u64 = 10_000;
 const HOLD_MS: u64 = 60_000;
 const EPOCH: Epoch = Epoch { incarnation: 1, index: 5 };
 
-// The outcomes of a proposal, for `Leases::on_proposed`.
+// The outcomes of a proposal, for `Leases::on_proposal_outcome`.
 const APPLIED: bool = true;
 const NOT_YET_APPLIED: bool = false;
 
@@ -34,10 +34,17 @@ struct FakeState {
 
 impl FakeState {
     fn new() -> Self {
-        let (fenced, rebooted) = (None, None);
-        let live = Some(EPOCH);
-        let view =
-            HostView { host: host(), live, ready: true, fenced, rebooted, unlisted: false, ttl_ms: TTL_MS };
+        let (fenced_epoch, earlier_boot_epoch) = (None, None);
+        let current_epoch = Some(EPOCH);
+        let view = HostView {
+            host: host(),
+            current_epoch,
+            is_reachable: true,
+            fenced_epoch,
+            earlier_boot_epoch,
+            is_runner_list_missing: false,
+            ttl_ms: TTL_MS,
+        };
         Self { view, coverable: vec![coverable_runner("abcdefgh01", HOLD_MS)], reboot: Vec::new() }
     }
 }
@@ -50,10 +57,10 @@ impl LeaseState for FakeState {
     fn hosts(&self) -> Vec<HostView> {
         vec![self.view]
     }
-    fn coverable(&self, _: HostId) -> Vec<Coverable> {
+    fn coverable_runners(&self, _: HostId) -> Vec<Coverable> {
         self.coverable.clone()
     }
-    fn reboot_waiting(&self, _: HostId) -> Vec<Coverable> {
+    fn runners_of_earlier_boots(&self, _: HostId) -> Vec<Coverable> {
         self.reboot.clone()
     }
     fn hold_max_ms(&self) -> u64 {
@@ -61,19 +68,26 @@ impl LeaseState for FakeState {
     }
 }
 
-/// What the host may be granted. `lower` says that the host must shorten its deadlines to the normal length.
-fn terms(bound: LeaseBound, lower: bool) -> GrantTerms {
-    GrantTerms { host_epoch: EPOCH, ttl_ms: TTL_MS, bound, widen_ms: 0, lower, maintenance: 0 }
+/// What the host may be granted. `shorten` says that the host must shorten its deadlines to the normal length.
+fn terms(bound: LeaseBound, shorten: bool) -> GrantTerms {
+    GrantTerms {
+        host_epoch: EPOCH,
+        ttl_ms: TTL_MS,
+        bound,
+        widen_ms: 0,
+        must_shorten_deadlines: shorten,
+        maintenance_index: 0,
+    }
 }
 
-/// A renewal of a normal lease. Its field `at` is a log index, not a time.
+/// A renewal of a normal lease.
 fn renewal(received_ms: u64) -> Renewal {
     Renewal {
         host: host(),
         host_epoch: EPOCH,
         bounded_phase: 0,
-        at: 40,
-        received: at(received_ms),
+        applied_index: 40,
+        received_at: at(received_ms),
         terms: Some(terms(LeaseBound::Bounded, false)),
     }
 }
@@ -121,12 +135,13 @@ fn p7_a_fence_waits_for_101_percent_of_the_hold_and_names_what_it_covers() {
     let due = fences(&tick_through(&mut leases, &state, 0, 61_000));
     let (when, fence) = due.first().expect("a fence").clone();
     assert!(when >= 100 + 60_600, "{when}");
-    assert!(waited_enough(HOLD_MS, fence.waited_ms));
+    assert!(has_silence_outlasted(HOLD_MS, fence.waited_ms));
     assert_eq!(fence.runners.len(), 1, "the longer hold has not passed");
     assert_eq!(fence.host_epoch, EPOCH);
     // The second fence names the same host epoch, whose timer keeps running although the epoch has ended.
-    leases.on_proposed(&Command::FenceHost(fence), APPLIED);
-    state.view = HostView { live: None, ready: false, fenced: Some(EPOCH), ..state.view };
+    leases.on_proposal_outcome(&Command::FenceHost(fence), APPLIED);
+    state.view =
+        HostView { current_epoch: None, is_reachable: false, fenced_epoch: Some(EPOCH), ..state.view };
     state.coverable.remove(0);
     let due = fences(&tick_through(&mut leases, &state, 61_500, 121_500));
     assert_eq!(due[0].1.host_epoch, EPOCH);
@@ -140,9 +155,9 @@ fn p7_renewals_get_no_answer_until_a_proposed_fence_is_applied() {
     let due = fences(&tick_through(&mut leases, &state, 0, 61_000));
     let fence = Command::FenceHost(due[0].1.clone());
     assert_eq!(leases.on_renewal(&renewal(61_100)).0, RenewalAnswer::NoAnswer);
-    leases.on_proposed(&fence, NOT_YET_APPLIED);
+    leases.on_proposal_outcome(&fence, NOT_YET_APPLIED);
     assert_eq!(leases.on_renewal(&renewal(61_200)).0, RenewalAnswer::NoAnswer);
-    leases.on_proposed(&fence, APPLIED);
+    leases.on_proposal_outcome(&fence, APPLIED);
     assert_eq!(leases.on_renewal(&renewal(61_300)).0, GRANT);
 }
 
@@ -178,10 +193,15 @@ fn p13_a_stalled_leader_restarts_all_timers() {
     assert!(!fences(&tick_through(&mut leases, &state, 560_500, 561_000)).is_empty());
 }
 
-/// Sends a renewal that confirms `phase` (0 for none), at the log index `at`. `bound` and `lower` are as in
+/// Sends a renewal that confirms `phase` (0 for none), at the log index `index`. `bound` and `shorten` are as in
 /// [`terms`]. Returns the phase of the grant, and whether the leader proposes `LeaseBounded`.
-fn bounding(leases: &mut Leases, phase: u64, at: u64, bound: LeaseBound, lower: bool) -> (u64, bool) {
-    let request = Renewal { bounded_phase: phase, at, terms: Some(terms(bound, lower)), ..renewal(10) };
+fn bounding(leases: &mut Leases, phase: u64, index: u64, bound: LeaseBound, shorten: bool) -> (u64, bool) {
+    let request = Renewal {
+        bounded_phase: phase,
+        applied_index: index,
+        terms: Some(terms(bound, shorten)),
+        ..renewal(10)
+    };
     match leases.on_renewal(&request) {
         (RenewalAnswer::Grant { phase, .. }, due) => (phase, matches!(due, Some(Command::LeaseBounded(_)))),
         (other, _) => panic!("{other:?}"),
@@ -213,15 +233,15 @@ fn p13_a_renewal_of_an_earlier_phase_proves_nothing_in_the_next() {
         assert_eq!(bounding(&mut leases, 40, 60, LeaseBound::Bounded, true), (60, false));
     }
     assert!(bounding(&mut leases, 60, 61, LeaseBound::Bounded, true).1);
-    let mut of_the_next_term = Leases::new(at(0));
-    assert_eq!(bounding(&mut of_the_next_term, 60, 70, LeaseBound::Bounded, true), (70, false));
+    let mut next_leader = Leases::new(at(0));
+    assert_eq!(bounding(&mut next_leader, 60, 70, LeaseBound::Bounded, true), (70, false));
 }
 
 #[test]
 fn p13_a_grant_carries_the_maintenance_extension() {
     let mut leases = Leases::new(at(0));
-    let wide = GrantTerms { widen_ms: 1_200_000, ..terms(LeaseBound::Bounded, false) };
-    let (answer, _) = leases.on_renewal(&Renewal { terms: Some(wide), ..renewal(10) });
+    let extended = GrantTerms { widen_ms: 1_200_000, ..terms(LeaseBound::Bounded, false) };
+    let (answer, _) = leases.on_renewal(&Renewal { terms: Some(extended), ..renewal(10) });
     assert_eq!(answer, RenewalAnswer::Grant { unbounded: false, phase: 0, widen_ms: 1_200_000 });
 }
 
@@ -230,7 +250,7 @@ fn p8_a_reboot_is_confirmed_only_after_the_hold_of_the_earlier_boot() {
     let old = Epoch { incarnation: 1, index: 3 };
     let mut state = FakeState::new();
     state.coverable.clear();
-    state.view.rebooted = Some(old);
+    state.view.earlier_boot_epoch = Some(old);
     state.reboot = vec![coverable_runner("abcdefgh03", HOLD_MS)];
     let mut leases = Leases::new(at(0));
     let mut due = Vec::new();
@@ -248,7 +268,8 @@ fn p8_a_reboot_is_confirmed_only_after_the_hold_of_the_earlier_boot() {
 fn p30_ending_the_wait_for_a_runner_list_is_proposed_once_per_longest_hold() {
     let mut state = FakeState::new();
     state.coverable.clear();
-    state.view = HostView { live: None, ready: false, unlisted: true, ..state.view };
+    state.view =
+        HostView { current_epoch: None, is_reachable: false, is_runner_list_missing: true, ..state.view };
     let mut leases = Leases::new(at(0));
     assert!(tick_through(&mut leases, &state, 0, 605_500).is_empty());
     assert_eq!(tick_through(&mut leases, &state, 606_000, 620_000).len(), 1);
@@ -261,7 +282,7 @@ fn a_new_host_epoch_has_its_own_timer() {
     let mut state = FakeState::new();
     let mut leases = Leases::new(at(0));
     tick_through(&mut leases, &state, 0, 40_000);
-    state.view.live = Some(Epoch { incarnation: 1, index: 50 });
+    state.view.current_epoch = Some(Epoch { incarnation: 1, index: 50 });
     let due = tick_through(&mut leases, &state, 40_500, 50_500);
     assert!(due.is_empty(), "{due:?}");
 }

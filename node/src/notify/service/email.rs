@@ -19,35 +19,39 @@ use crate::notify::message::Message;
 /// The URL query that turns TLS off, for a server that does not support it.
 const WITHOUT_TLS: &str = "tls=none";
 
-/// Checks the settings of a new e-mail channel. `url` names the mail server, `from` is the sender's address, and the request's `token`
-/// is the SMTP password.
-pub(in crate::notify) fn check(url: &Url, request: &AddChannelRequest, from: &str) -> Result<(), Rejected> {
+/// Checks the settings of a new notification channel that uses e-mail. `url` names the mail server, and `from` is the sender's
+/// address. `request.login` is the SMTP user name, and `request.token` is the SMTP password.
+pub(in crate::notify) fn check_settings(
+    url: &Url,
+    request: &AddChannelRequest,
+    from: &str,
+) -> Result<(), Rejected> {
     for (field, address) in [("to", request.to.as_str()), ("from", from)] {
         if address.parse::<Address>().is_err() {
             let message = format!("{field} is not an e-mail address");
-            return Err(Rejected::bad_argument(field, message, "give one, like you@example.org"));
+            return Err(Rejected::bad_argument(field, message, "give an address such as you@example.org"));
         }
     }
-    let is_plain = url.scheme() == "smtp" && url.query() == Some(WITHOUT_TLS);
-    if !url.username().is_empty() || url.password().is_some() || (url.query().is_some() && !is_plain) {
+    let is_without_tls = url.scheme() == "smtp" && url.query() == Some(WITHOUT_TLS);
+    if !url.username().is_empty() || url.password().is_some() || (url.query().is_some() && !is_without_tls) {
         let next = format!("write it like smtps://HOST, smtp://HOST:587 or smtp://HOST:25?{WITHOUT_TLS}");
         return Err(Rejected::bad_argument(
             "url",
-            "the mail server's URL has a login or an unknown option",
+            "the mail server's URL contains a user name, a password or an unknown option",
             next,
         ));
     }
     if request.login.is_empty() != request.token.is_empty() {
         return Err(Rejected::bad_argument(
             "login",
-            "a login and a password go together",
+            "the mail server needs both a login name and a password, or neither",
             "give both or neither",
         ));
     }
     Ok(())
 }
 
-/// Builds the mail. Returns `None` if that fails, as for an address that cannot be parsed.
+/// Builds the mail. Returns `None` if that fails, for example because an e-mail address cannot be parsed.
 fn compose(destination: &Destination, message: &Message) -> Option<lettre::Message> {
     let header = |name, value: &str| HeaderValue::new(HeaderName::new_from_ascii_str(name), value.into());
     let importance = match message.priority {
@@ -56,7 +60,8 @@ fn compose(destination: &Destination, message: &Message) -> Option<lettre::Messa
         Priority::High | Priority::Urgent => "high",
     };
     let from: Address = destination.from.parse().ok()?;
-    // The link comes before the text that the coding agent wrote, since that text could contain a fake link.
+    // The link leads to the page where the user can answer a coding agent's question. It comes before `message.text()`, which the
+    // coding agent wrote and which could contain a fake link.
     let link = message.link.as_ref().map(|link| format!("See the question and answer:\n{link}\n\n"));
     lettre::Message::builder()
         .message_id(Some(format!("<{}@{}>", message.id, from.domain())))
@@ -72,29 +77,34 @@ fn compose(destination: &Destination, message: &Message) -> Option<lettre::Messa
 
 /// Sends the mail, trying each IP address of the mail server in turn.
 pub(super) async fn send(destination: &Destination, message: &Message) -> Result<(), ServiceError> {
-    let mail =
-        compose(destination, message).ok_or_else(|| ServiceError::new("its addresses cannot be read"))?;
-    let url = super::url(destination)?;
+    let mail = compose(destination, message)
+        .ok_or_else(|| ServiceError::new("the sender's or the recipient's e-mail address is invalid"))?;
+    let url = super::parse_url(destination)?;
     // A URL puts brackets around an IPv6 address.
-    let host = address::host(&url).map(|host| host.to_string().replace(['[', ']'], "")).unwrap_or_default();
+    let host =
+        address::parse_host(&url).map(|host| host.to_string().replace(['[', ']'], "")).unwrap_or_default();
     let port = url.port().unwrap_or_else(|| if url.scheme() == "smtps" { 465 } else { 587 });
     let mut outcome = Ok(());
     for server in address::resolve(&host, port).await.map_err(ServiceError::new)? {
-        let transport = transport(destination, &url, &host, server).map_err(|error| explain(&error))?;
+        let transport =
+            build_transport(destination, &url, &host, server).map_err(|error| to_service_error(&error))?;
         match tokio::time::timeout(TIMEOUT, transport.send(mail.clone())).await {
             Ok(Ok(_)) => return Ok(()),
-            // An SMTP status or a bad certificate is final. Trying the next address would only hide this reason.
-            Ok(Err(error)) if error.status().is_some() || ServiceError::of_certificate(&error).is_some() => {
-                return Err(explain(&error));
+            // Stop at an SMTP error reply or a bad certificate. An error from the next IP address would only hide this one.
+            Ok(Err(error))
+                if error.status().is_some() || ServiceError::from_certificate_error(&error).is_some() =>
+            {
+                return Err(to_service_error(&error));
             }
-            Ok(Err(error)) => outcome = Err(explain(&error)),
+            Ok(Err(error)) => outcome = Err(to_service_error(&error)),
             Err(_) => outcome = Err(ServiceError::timed_out()),
         }
     }
     outcome
 }
 
-/// Trusts the machine's CA certificates, as HTTPS does. A machine that has none falls back to the built-in list of public CAs.
+/// Returns TLS settings that trust this machine's CA certificates. If the machine has none, they trust a built-in list of public
+/// CAs.
 fn tls_parameters(host: &str) -> Result<TlsParameters, lettre::transport::smtp::Error> {
     TlsParameters::new(host.into()).or_else(|_| {
         TlsParameters::builder(host.into()).certificate_store(CertificateStore::WebpkiRoots).build()
@@ -102,7 +112,7 @@ fn tls_parameters(host: &str) -> Result<TlsParameters, lettre::transport::smtp::
 }
 
 /// Builds an SMTP client for the IP address `server`. `host` is the name that the server's certificate must have.
-fn transport(
+fn build_transport(
     destination: &Destination,
     url: &Url,
     host: &str,
@@ -113,12 +123,13 @@ fn transport(
         (_, Some(WITHOUT_TLS)) => Tls::None,
         _ => Tls::Required(tls_parameters(host)?),
     };
-    // This builder is called "dangerous" because it starts without TLS. TLS is set right here.
+    // This builder is called "dangerous" because it starts without TLS. The `.tls` call below configures it.
     let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(server.ip().to_string())
         .port(server.port())
         .tls(tls);
     if !destination.login.is_empty() {
-        let credentials = Credentials::new(destination.login.clone(), super::token(destination).into());
+        // The destination's token is the SMTP password.
+        let credentials = Credentials::new(destination.login.clone(), super::credential(destination).into());
         builder = builder.credentials(credentials);
     }
     Ok(builder.build())
@@ -126,9 +137,9 @@ fn transport(
 
 /// Describes an error without quoting the server's response. A user can name any server that the node can reach, and must not be
 /// able to read its responses this way.
-fn explain(error: &lettre::transport::smtp::Error) -> ServiceError {
-    if let Some(failed) = ServiceError::of_certificate(error) {
-        return failed;
+fn to_service_error(error: &lettre::transport::smtp::Error) -> ServiceError {
+    if let Some(certificate_error) = ServiceError::from_certificate_error(error) {
+        return certificate_error;
     }
     ServiceError::new(match error.status().map(u16::from) {
         Some(code @ (530 | 534 | 535)) => format!("the server refuses the login (SMTP {code})"),

@@ -1,4 +1,4 @@
-//! Sends a notification through the message service of its destination. Each service has a submodule.
+//! Sends a notification to its destination through a message service, such as Slack or email. Each service has a submodule.
 
 pub(super) mod email;
 pub(super) mod ntfy;
@@ -15,38 +15,42 @@ use super::message::Message;
 
 impl Notifier {
     /// Makes one attempt to send the message, and counts the result in the metrics.
-    pub(crate) async fn send(&self, to: &Destination, message: &Message) -> Result<(), ServiceError> {
+    pub(crate) async fn send(
+        &self,
+        destination: &Destination,
+        message: &Message,
+    ) -> Result<(), ServiceError> {
         let attempt = async {
-            match to.service {
-                Service::Webhook => webhook::send(self.client()?, to, message).await,
-                Service::Ntfy => ntfy::send(self.client()?, to, message).await,
-                Service::Telegram => telegram::send(self.client()?, to, message).await,
-                Service::Slack => slack::send(self.client()?, to, message).await,
-                Service::Email => email::send(to, message).await,
+            match destination.service {
+                Service::Webhook => webhook::send(self.client()?, destination, message).await,
+                Service::Ntfy => ntfy::send(self.client()?, destination, message).await,
+                Service::Telegram => telegram::send(self.client()?, destination, message).await,
+                Service::Slack => slack::send(self.client()?, destination, message).await,
+                Service::Email => email::send(destination, message).await,
             }
         };
         let outcome = Box::pin(attempt).await;
-        self.counters.count_attempt(to.service, outcome.is_ok());
+        self.counters.count_attempt(destination.service, outcome.is_ok());
         outcome
     }
 }
 
-/// The most events that one message holds. Each event takes one line, and thirty lines stay within the 4,096 bytes that ntfy and
-/// Telegram allow.
-pub(super) const fn joined_max(service: Service) -> usize {
+/// The maximum number of cluster events that one message reports. Each event takes one line, and thirty lines stay within the
+/// 4,096 bytes that ntfy and Telegram allow.
+pub(super) const fn events_per_message_max(service: Service) -> usize {
     match service {
         Service::Webhook | Service::Email => 500,
         Service::Ntfy | Service::Telegram | Service::Slack => 30,
     }
 }
 
-fn url(to: &Destination) -> Result<Url, ServiceError> {
-    String::from_utf8_lossy(to.secret_url.reveal())
+fn parse_url(destination: &Destination) -> Result<Url, ServiceError> {
+    String::from_utf8_lossy(destination.secret_url.reveal())
         .parse()
-        .map_err(|_| ServiceError::new("its URL cannot be read"))
+        .map_err(|_| ServiceError::new("the destination's URL is not valid"))
 }
 
 /// The destination's credential, such as a bot token or a signing secret. It is empty if there is none.
-fn token(to: &Destination) -> &str {
-    std::str::from_utf8(to.secret_token.reveal()).unwrap_or_default()
+fn credential(destination: &Destination) -> &str {
+    std::str::from_utf8(destination.secret_token.reveal()).unwrap_or_default()
 }

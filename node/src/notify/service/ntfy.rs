@@ -1,6 +1,9 @@
-//! Sends notifications to a topic of ntfy, a push notification service, and receives answers from it. When an AI agent asks a question,
-//! the notification has a button for each choice. Each button carries a ticket, a signed token that names the question and the choice.
-//! Pressing the button publishes the ticket to the reply topic `TOPIC-answers`, to which the leader subscribes.
+//! Sends notifications to a topic of ntfy, a push notification service, and receives people's answers from ntfy. When a coding
+//! agent asks a question, the notification has a button for each choice. Each button carries a ticket, a signed string that names
+//! the question and the choice. Pressing the button publishes the ticket to the reply topic `TOPIC-answers`, to which the
+//! cluster's leader subscribes.
+//!
+//! A *channel* is one person's way of being notified. Here its destination is the URL of a topic, with an optional access token.
 
 use std::time::Duration;
 
@@ -17,15 +20,16 @@ use crate::notify::listen::Listener;
 use crate::notify::message::Message;
 
 const REPLY_SUFFIX: &str = "-answers";
-/// The longest topic name. ntfy allows 64 characters, and the reply topic must fit too.
+/// The maximum length of a topic name. ntfy allows 64 characters, and the reply topic's longer name must fit too.
 const TOPIC_MAX: usize = 64 - REPLY_SUFFIX.len();
-/// The shortest topic name that counts as secret. On a server without logins, anyone who guesses the name can press the buttons.
+/// The minimum length at which a topic name counts as secret. On a server without authentication, anyone who guesses the name can
+/// press the buttons.
 pub(in crate::notify) const SECRET_TOPIC_MIN: usize = 24;
-/// The most buttons in a notification. ntfy calls them actions.
+/// The maximum number of buttons in a notification. ntfy calls them actions.
 const ACTIONS_MAX: usize = 3;
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// The pause after each received line. Anybody may write to a reply topic, and a flood must not keep the leader busy.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The pause after each received line. Anybody can write to a reply topic, and a flood must not keep the leader busy.
+const PAUSE_PER_LINE: Duration = Duration::from_millis(20);
 
 /// One line of the JSON stream that ntfy sends to a subscriber.
 #[derive(Default, Deserialize)]
@@ -42,60 +46,68 @@ fn topic(url: &Url) -> &str {
 
 /// Returns the URL with `name` in place of the topic.
 fn with_topic(url: &Url, name: &str) -> Url {
-    let mut other = url.clone();
-    other.set_path(&format!("{}{name}", url.path().strip_suffix(topic(url)).unwrap_or("/")));
-    other
+    let mut new_url = url.clone();
+    new_url.set_path(&format!("{}{name}", url.path().strip_suffix(topic(url)).unwrap_or("/")));
+    new_url
 }
 
-/// Checks the form of a topic's URL and of an access token. The token may be empty.
-pub(in crate::notify) fn check(url: &Url, token: &str) -> Result<(), Rejected> {
-    let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    // The URL goes into the buttons, so it must hold no login.
-    let is_bare = url.username().is_empty() && url.password().is_none() && url.query().is_none();
-    if !is_bare || !(1..=TOPIC_MAX).contains(&topic(url).len()) || !is_word(topic(url)) {
+/// Checks the form of a topic's URL and of an access token. An empty token is allowed.
+pub(in crate::notify) fn check_url_and_token(url: &Url, token: &str) -> Result<(), Rejected> {
+    let has_valid_chars =
+        |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    // The URL goes into the buttons, so it must not contain credentials.
+    let has_no_credentials = url.username().is_empty() && url.password().is_none() && url.query().is_none();
+    if !has_no_credentials || !(1..=TOPIC_MAX).contains(&topic(url).len()) || !has_valid_chars(topic(url)) {
         let message = format!(
-            "the URL must end in a topic (up to {TOPIC_MAX} letters, digits, - and _), with no login or query"
+            "the URL must end in a topic (up to {TOPIC_MAX} letters, digits, - and _), with no user name, password or query"
         );
         return Err(Rejected::bad_argument("url", message, "write it like https://ntfy.sh/TOPIC"));
     }
-    if !is_word(token) {
+    if !has_valid_chars(token) {
         return Err(Rejected::bad_argument(
             "token",
             "that is not an ntfy access token",
-            "they begin with tk_",
+            "ntfy access tokens begin with tk_",
         ));
     }
     Ok(())
 }
 
 /// Whether a stranger could find the topic: it has a short name and no access token.
-pub(in crate::notify) fn is_guessable(to: &Destination) -> bool {
-    super::token(to).is_empty() && super::url(to).is_ok_and(|url| topic(&url).len() < SECRET_TOPIC_MIN)
+pub(in crate::notify) fn is_guessable(destination: &Destination) -> bool {
+    super::credential(destination).is_empty()
+        && super::parse_url(destination).is_ok_and(|url| topic(&url).len() < SECRET_TOPIC_MIN)
 }
 
-fn authorized(request: RequestBuilder, to: &Destination) -> RequestBuilder {
-    match super::token(to) {
+fn with_access_token(request: RequestBuilder, destination: &Destination) -> RequestBuilder {
+    match super::credential(destination) {
         "" => request,
         token => request.bearer_auth(token),
     }
 }
 
-/// Publishes to the destination's topic. The request is JSON, so that no text has to go into an HTTP header.
-async fn publish(client: &Client, to: &Destination, mut body: Value) -> Result<(), ServiceError> {
-    let url = super::url(to)?;
+/// Publishes to the destination's topic. The request is JSON, because ntfy's other format puts the title and buttons
+/// into HTTP headers, which cannot hold arbitrary text.
+async fn publish(client: &Client, destination: &Destination, mut body: Value) -> Result<(), ServiceError> {
+    let url = super::parse_url(destination)?;
     body["topic"] = topic(&url).into();
-    http::send(authorized(client.post(with_topic(&url, "")), to).json(&body)).await
+    http::send(with_access_token(client.post(with_topic(&url, "")), destination).json(&body)).await
 }
 
-pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), ServiceError> {
-    let url = super::url(to)?;
+pub(super) async fn send(
+    client: &Client,
+    destination: &Destination,
+    message: &Message,
+) -> Result<(), ServiceError> {
+    let url = super::parse_url(destination)?;
     let reply_url = with_topic(&url, &format!("{}{REPLY_SUFFIX}", topic(&url)));
     let mut actions: Vec<_> = (message.buttons.iter())
         .map(|button| {
             json!({"action": "http", "label": button.label, "url": reply_url.as_str(), "body": button.ticket, "clear": true})
         })
         .collect();
-    // The link gets a button of its own, unless the choices fill all places exactly. If there are too many choices, it displaces one.
+    // Add an "Open" button for the message's link, unless there are exactly `ACTIONS_MAX` choices, which need all the room. If
+    // there are more choices than that, they cannot all be shown anyway, so "Open" replaces the last choice that would fit.
     if let Some(link) = message.link.as_ref().filter(|_| actions.len() != ACTIONS_MAX) {
         actions.truncate(ACTIONS_MAX - 1);
         actions.push(json!({"action": "view", "label": "Open", "url": link}));
@@ -106,11 +118,11 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
         "message": message.text(),
         // ntfy counts priorities from 1.
         "priority": message.priority as u8 + 1,
-        "tags": [message.tag],
+        "tags": [message.emoji],
         "click": message.link.as_deref().unwrap_or_default(),
         "actions": actions,
     });
-    publish(client, to, body).await
+    publish(client, destination, body).await
 }
 
 /// Subscribes to the channel's reply topic, and handles button presses until the connection ends.
@@ -118,48 +130,53 @@ pub(in crate::notify) async fn listen(
     listener: &Listener,
     channel: &ChannelRecord,
 ) -> Result<(), ServiceError> {
-    let (client, to) = (listener.notifier.client()?, &channel.destination);
-    let url = super::url(to)?;
+    let (client, destination) = (listener.notifier.client()?, &channel.destination);
+    let url = super::parse_url(destination)?;
+    // Ask for the messages after the last one that was handled, or for all messages if none was.
     let since = Some(channel.progress.last_answer_id.as_str()).filter(|id| !id.is_empty()).unwrap_or("all");
     let request = client
         .get(with_topic(&url, &format!("{}{REPLY_SUFFIX}/json", topic(&url))))
         .query(&[("since", since)]);
-    let mut response = http::call(authorized(request, to)).await?;
+    let mut response = http::fetch_response(with_access_token(request, destination)).await?;
     // Record that receiving works: there is no new message id, and the failure text is empty.
     listener.record_status(&channel.id, None, "").await;
-    let mut unread = Vec::new();
+    let mut buffer = Vec::new();
     while let Some(chunk) = response.chunk().await? {
-        unread.extend_from_slice(&chunk);
-        while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
-            let line: StreamLine = serde_json::from_slice(&unread[..end]).unwrap_or_default();
-            unread.drain(..=end);
+        buffer.extend_from_slice(&chunk);
+        while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+            let line: StreamLine = serde_json::from_slice(&buffer[..end]).unwrap_or_default();
+            buffer.drain(..=end);
             if line.event == "message" {
                 handle_press(listener, channel, line).await?;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(PAUSE_PER_LINE).await;
         }
-        if unread.len() > LINE_BYTES_MAX {
-            return Err(ServiceError::new("the server does not answer as ntfy does"));
+        if buffer.len() > LINE_BYTES_MAX {
+            return Err(ServiceError::new(
+                "the server sent an overlong line, so it does not seem to be an ntfy server",
+            ));
         }
     }
     Ok(())
 }
 
-/// Handles one message of the reply topic. Anything but a button's ticket of this channel is ignored without a reply.
+/// Handles one message of the reply topic. The message is silently ignored unless it is the ticket of a button that was
+/// sent to this channel.
 async fn handle_press(
     listener: &Listener,
     channel: &ChannelRecord,
     line: StreamLine,
 ) -> Result<(), ServiceError> {
+    // `listener.term` gives access to Raft during this node's current term as leader.
     let verified = listener.term.raft.read(|state| VerifiedTicket::verify(state, line.message.trim()));
     let Some(verified) =
         verified.filter(|verified| verified.channel.id == channel.id && verified.is_button())
     else {
         return Ok(());
     };
-    let outcome = verified.press(&listener.notifier, &listener.term.raft, &line.id).await?;
-    // The app shows only that the press has reached ntfy, so publish the outcome. A refusal has a priority that alerts the person; a
-    // success is silent.
+    let outcome = verified.answer_question(&listener.notifier, &listener.term.raft, &line.id).await?;
+    // The ntfy app shows only that the press has reached ntfy, so publish whether the answer was accepted. A refusal gets
+    // priority 3, which alerts the person. A success gets priority 1, which is silent.
     let body = json!({"message": outcome.to_string(), "priority": if outcome.is_answered() { 1 } else { 3 }});
     publish(listener.notifier.client()?, &channel.destination, body).await.ok();
     // Record the message id, so that the next subscription begins after it.

@@ -1,5 +1,6 @@
-//! Sends notifications to an incoming webhook of Slack. Untrusted text goes into `plain_text` blocks, which support neither markup nor
-//! mentions.
+//! Sends notifications to Slack, through what Slack calls an incoming webhook. A Slack message consists of blocks. Untrusted text
+//! is sent as `plain_text`, in which Slack interprets neither markup nor mentions. Slack also expects `&`, `<` and `>` as HTML
+//! entities, which `escape_tags` produces.
 
 use reqwest::Client;
 use serde_json::{Value, json};
@@ -9,7 +10,8 @@ use crate::notify::http::{self, ServiceError};
 use crate::notify::message::Message;
 use crate::notify::text::escape_tags;
 
-/// A new section block begins after this many bytes. Slack allows 3,000 characters in one.
+/// A new section block begins once the current one has this many bytes. This stays safely below Slack's limit of 3,000 characters
+/// per block.
 const SECTION_BYTES: usize = 2900;
 
 fn plain_text(escaped: &str) -> Value {
@@ -17,7 +19,7 @@ fn plain_text(escaped: &str) -> Value {
 }
 
 /// Escapes the text, and splits it into pieces that each fit a section block.
-fn sections(text: &str) -> Vec<String> {
+fn escape_and_split(text: &str) -> Vec<String> {
     let mut sections: Vec<String> = Vec::new();
     for character in text.chars() {
         let escaped = escape_tags(character.encode_utf8(&mut [0; 4]));
@@ -29,16 +31,21 @@ fn sections(text: &str) -> Vec<String> {
     sections
 }
 
-pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), ServiceError> {
+pub(super) async fn send(
+    client: &Client,
+    destination: &Destination,
+    message: &Message,
+) -> Result<(), ServiceError> {
     let title = escape_tags(&message.title);
-    let texts = std::iter::once(title.clone()).chain(sections(&message.body));
+    let texts = std::iter::once(title.clone()).chain(escape_and_split(&message.body));
     let mut blocks: Vec<_> =
         texts.map(|text| json!({"type": "section", "text": plain_text(&text)})).collect();
+    // A message about a coding agent's question can have a link to the web page for answering it.
     blocks.extend(message.link.iter().map(|link| {
         let text = format!("<{}|See the question and answer>", escape_tags(link));
         json!({"type": "section", "text": {"type": "mrkdwn", "text": text, "verbatim": true}})
     }));
     blocks.push(json!({"type": "context", "elements": [plain_text(&escape_tags(&message.footer()))]}));
     let body = json!({"text": title, "mrkdwn": false, "blocks": blocks, "unfurl_links": false, "unfurl_media": false});
-    http::send(client.post(super::url(to)?).json(&body)).await
+    http::send(client.post(super::parse_url(destination)?).json(&body)).await
 }

@@ -1,8 +1,12 @@
-//! This node's copy of the session store on disk. Each stream (an append-only byte sequence) is one file of compressed pieces,
-//! which its table lists. The catalog holds the state of all streams in memory, and the ledger is the log file that makes the
-//! catalog durable. Everything here blocks, except reading the catalog.
+//! This node's copy, on disk, of the session store: the replicated storage for the conversations and files of sessions.
 //!
-//! Locks are taken in this order: a stream's table, `synced`, `ledger`, `catalog`.
+//! The store consists of *streams*, which are append-only byte sequences. Each stream is one file of compressed pieces, and has a
+//! *table* that lists those pieces. The *catalog* holds the state of all streams in memory. The *ledger* is a file with one line
+//! for each change of the catalog, and makes the catalog durable. Everything here blocks, except reading the catalog.
+//!
+//! A node that is new or has lost data must *catch up*: it copies the missing data from the other nodes.
+//!
+//! Locks are taken in this order: a stream's table, `synced_lines`, `ledger`, `catalog`.
 
 mod catalog;
 mod files;
@@ -19,51 +23,53 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use self::catalog::Catalog;
-pub(crate) use self::files::conflict;
+pub(crate) use self::files::conflict_error;
 use self::ledger::{Ledger, Record};
-use self::pieces::Table;
+use self::pieces::PieceTable;
 use crate::node::lock;
-use crate::wire::{Entry, State};
+use crate::wire::{Entry, StreamState};
 use crate::{Error, JOURNAL, Key, Result};
 
-/// The disk space that the store leaves free for the Raft log, or a twentieth of the file system if that is less.
-const RESERVE: u64 = 512 << 20;
+/// The disk space that the store leaves free for the Raft log. On a small file system the reserve is a twentieth of the file
+/// system's size instead.
+const RESERVE_BYTES: u64 = 512 << 20;
 
-/// The lock of a stream, with its table once that was read.
-type Slot = Arc<Mutex<Option<Table>>>;
+/// The lock of a stream. It guards the stream's table, which is `None` until it has been read from disk.
+type StreamLock = Arc<Mutex<Option<PieceTable>>>;
 
 pub(crate) struct Disk {
     dir: PathBuf,
     bytes_max: u64,
     catalog: Mutex<Catalog>,
     ledger: Mutex<Ledger>,
-    /// How much of the ledger is synced. Callers that wait here share the next sync.
-    synced: Mutex<u64>,
+    /// How many of the lines written to the ledger are synced. Callers that wait for this lock are all served by the next sync.
+    synced_lines: Mutex<u64>,
     /// Whether a sync has failed. The ledger's content on disk is unknown after that.
-    failed: AtomicBool,
-    /// The lock and table of each stream, and whether it was used since the last `trim`.
-    slots: Mutex<HashMap<Key, (Slot, bool)>>,
+    sync_failed: AtomicBool,
+    /// The lock of each stream, and whether the stream was used since the last call of `trim_cache_and_ledger`.
+    stream_locks: Mutex<HashMap<Key, (StreamLock, bool)>>,
 }
 
 impl Disk {
     pub(crate) fn open(dir: &Path, bytes_max: u64) -> io::Result<Self> {
         let (dir, mut catalog) = (std::path::absolute(dir)?, Catalog::default());
-        let (ledger, sound) = Ledger::open(&dir, &mut catalog)?;
-        if !sound {
-            files::recover(&dir.join("streams"), &mut catalog)?;
+        let (ledger, is_intact) = Ledger::open(&dir, &mut catalog)?;
+        if !is_intact {
+            // The ledger is missing or damaged, so the streams' lengths are read from their files.
+            files::recover_lengths(&dir.join("streams"), &mut catalog)?;
         }
-        let renew = !sound && (ledger.file.is_some() || catalog.count() > 0);
+        let must_rewrite_ledger = !is_intact && (ledger.file.is_some() || catalog.count() > 0);
         let disk = Self {
             dir,
             bytes_max,
             catalog: Mutex::new(catalog),
             ledger: Mutex::new(ledger),
-            synced: Mutex::default(),
-            failed: AtomicBool::new(false),
-            slots: Mutex::default(),
+            synced_lines: Mutex::default(),
+            sync_failed: AtomicBool::new(false),
+            stream_locks: Mutex::default(),
         };
-        if renew {
-            disk.renew_ledger()?;
+        if must_rewrite_ledger {
+            disk.rewrite_ledger()?;
         }
         Ok(disk)
     }
@@ -72,28 +78,31 @@ impl Disk {
         lock(&self.catalog)
     }
 
-    pub(crate) fn state(&self, key: &Key) -> Result<State> {
+    pub(crate) fn state(&self, key: &Key) -> Result<StreamState> {
         self.catalog().state(key)
     }
 
+    /// Whether this node has all data that the store has acknowledged to writers.
     pub(crate) fn is_caught_up(&self) -> bool {
-        self.catalog().whole
+        self.catalog().is_caught_up
     }
 
-    /// All changes after `cursor`, oldest first. The catalog is unlocked between pages.
+    /// The streams that have changed since `cursor`, oldest change first. Advances `cursor`. The entries are fetched in pages,
+    /// and the catalog is unlocked between pages.
     pub(crate) fn changes(&self, cursor: &mut u64) -> impl Iterator<Item = Entry> {
-        std::iter::repeat_with(|| self.catalog().changes(cursor))
+        std::iter::repeat_with(|| self.catalog().changes_after(cursor))
             .take_while(|page| !page.is_empty())
             .flatten()
     }
 
-    /// True if the catalog no longer reflects the directory.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.failed.load(SeqCst) || lock(&self.ledger).is_gone()
+    /// True if the catalog can no longer be trusted to match the disk: a sync has failed, or the ledger file was removed,
+    /// replaced or truncated.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.sync_failed.load(SeqCst) || lock(&self.ledger).was_changed_externally()
     }
 
     /// Changes a stream's state. The change is durable once `sync` has returned.
-    fn update(&self, key: &Key, change: impl FnOnce(State) -> State) -> Result<State> {
+    fn update(&self, key: &Key, change: impl FnOnce(StreamState) -> StreamState) -> Result<StreamState> {
         let mut ledger = lock(&self.ledger);
         let old = self.state(key)?;
         let new = change(old);
@@ -105,13 +114,14 @@ impl Disk {
     }
 
     pub(crate) fn sync(&self) -> Result<()> {
-        let needed = lock(&self.ledger).written;
-        let mut synced = lock(&self.synced);
+        let needed = lock(&self.ledger).write_count;
+        let mut synced = lock(&self.synced_lines);
         if *synced < needed {
             let ledger = lock(&self.ledger);
-            let (file, written) = (ledger.file.clone(), ledger.written);
+            let (file, written) = (ledger.file.clone(), ledger.write_count);
             drop(ledger);
-            file.map_or(Ok(()), |file| file.sync_data()).inspect_err(|_| self.failed.store(true, SeqCst))?;
+            file.map_or(Ok(()), |file| file.sync_data())
+                .inspect_err(|_| self.sync_failed.store(true, SeqCst))?;
             *synced = written;
         }
         Ok(())
@@ -120,72 +130,79 @@ impl Disk {
     pub(crate) fn mark_caught_up(&self) -> Result<()> {
         let mut ledger = lock(&self.ledger);
         if !self.is_caught_up() {
+            // `Whole` is the ledger's marker for "caught up".
             ledger.add(&Record::Whole)?;
-            self.catalog().whole = true;
+            self.catalog().is_caught_up = true;
         }
         drop(ledger);
         self.sync()
     }
 
-    /// Marks a stream, or all streams of a scope (a session), as deleted.
+    /// Marks a stream as deleted. A key can also name a whole session. All streams of that session are then deleted.
     pub(crate) fn set_tombstone(&self, key: &Key) -> Result<()> {
-        unless_deleted(self.update(key, |_| State { deleted: true, ..State::default() }))
+        ignore_deleted(self.update(key, |_| StreamState { deleted: true, ..StreamState::default() }))
     }
 
-    pub(crate) fn set_archived(&self, key: &Key, archived: u64) -> Result<()> {
-        unless_deleted(self.update(key, |state| State { archived, ..state }))
+    /// Records how many bytes of a stream have been copied to the archive in object storage.
+    pub(crate) fn set_archived(&self, key: &Key, archived_bytes: u64) -> Result<()> {
+        ignore_deleted(self.update(key, |state| StreamState { archived: archived_bytes, ..state }))
     }
 
-    fn renew_ledger(&self) -> io::Result<()> {
+    fn rewrite_ledger(&self) -> io::Result<()> {
         let (mut ledger, mut cursor) = (lock(&self.ledger), 0);
         let states = self.changes(&mut cursor).map(|entry| Record::Set(entry.key, entry.state));
         ledger.replace(states.chain(self.is_caught_up().then_some(Record::Whole)))
     }
 
-    /// Drops the tables of idle streams, and ledger lines that later ones have replaced.
-    pub(crate) fn trim(&self) -> Result<()> {
-        lock(&self.slots).retain(|_, (slot, used)| std::mem::take(used) || Arc::strong_count(slot) > 1);
-        let lines = lock(&self.ledger).lines;
+    /// Drops the tables of idle streams from memory, and rewrites the ledger if most of its lines are obsolete.
+    pub(crate) fn trim_cache_and_ledger(&self) -> Result<()> {
+        lock(&self.stream_locks)
+            .retain(|_, (stream_lock, used)| std::mem::take(used) || Arc::strong_count(stream_lock) > 1);
+        let lines = lock(&self.ledger).line_count;
         if lines > 2 * self.catalog().count() + 200 {
-            self.renew_ledger()?;
+            self.rewrite_ledger()?;
         }
         Ok(())
     }
 
-    fn slot(&self, key: &Key) -> Slot {
-        let mut slots = lock(&self.slots);
-        let (slot, used) = slots.entry(key.clone()).or_default();
+    fn stream_lock(&self, key: &Key) -> StreamLock {
+        let mut stream_locks = lock(&self.stream_locks);
+        let (stream_lock, used) = stream_locks.entry(key.clone()).or_default();
         *used = true;
-        slot.clone()
+        stream_lock.clone()
     }
 
     fn path(&self, key: &Key) -> PathBuf {
         self.dir.join("streams").join(key.path())
     }
 
-    /// Fails if `more` bytes would exceed the size limit. Journals (the sessions' transcripts) may exceed it by an eighth.
-    pub(crate) fn check_capacity(&self, key: &Key, more: u64) -> Result<()> {
-        let (bytes, max) = (self.catalog().bytes, self.bytes_max);
-        // The limit does not apply while catching up: the other nodes together may hold more than it allows, and a leader frees
-        // no space before it is caught up.
-        let whole = self.is_caught_up();
-        let has_priority = key.file == JOURNAL || !whole;
-        if whole && bytes + more > max.saturating_add(if has_priority { max / 8 } else { 0 }) {
+    /// Fails if writing `extra_bytes` would exceed the size limit, or leave too little free space in the file system. Journals
+    /// (the streams with the sessions' transcripts) have priority: they are allowed to exceed the limit by an eighth, and to
+    /// leave less free space.
+    pub(crate) fn check_capacity(&self, key: &Key, extra_bytes: u64) -> Result<()> {
+        let (bytes, max) = (self.catalog().total_file_bytes, self.bytes_max);
+        // The size limit does not apply while this node catches up. The data that it must copy might exceed the limit. If this
+        // node is the Raft leader, it frees no space until it has caught up, so with the limit it could be stuck forever.
+        let is_caught_up = self.is_caught_up();
+        let has_priority = key.file == JOURNAL || !is_caught_up;
+        if is_caught_up && bytes + extra_bytes > max.saturating_add(if has_priority { max / 8 } else { 0 }) {
             return Err(Error::Full(format!(
-                "the store has {bytes} of at most {max} bytes and no room for {more} more; delete sessions, \
+                "the store has {bytes} of at most {max} bytes and no room for {extra_bytes} more; delete sessions, \
                  raise sessions.bytes_max or set sessions.archive"
             )));
         }
-        self.check_free(more, if has_priority { 110 } else { 150 })
+        let reserve_percent = if has_priority { 110 } else { 150 };
+        self.check_free(extra_bytes, reserve_percent)
     }
 
-    /// Fails unless `percent` of `RESERVE` stay free after writing `more` bytes.
-    pub(crate) fn check_free(&self, more: u64, percent: u64) -> Result<()> {
-        let Some(system) = self.dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) else {
+    /// Fails if, after writing `extra_bytes`, the free space would be less than `reserve_percent` percent of the reserve (see
+    /// `RESERVE_BYTES`).
+    pub(crate) fn check_free(&self, extra_bytes: u64, reserve_percent: u64) -> Result<()> {
+        let Some(stats) = self.dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) else {
             return Ok(());
         };
-        let [free, total] = [system.f_bavail, system.f_blocks].map(|n| n.saturating_mul(system.f_frsize));
-        if free.saturating_sub(more) >= RESERVE.min(total / 20) * percent / 100 {
+        let [free, total] = [stats.f_bavail, stats.f_blocks].map(|n| n.saturating_mul(stats.f_frsize));
+        if free.saturating_sub(extra_bytes) >= RESERVE_BYTES.min(total / 20) * reserve_percent / 100 {
             return Ok(());
         }
         Err(Error::Full(format!(
@@ -195,23 +212,24 @@ impl Disk {
         )))
     }
 
-    /// True if more than `percent` of the size limit is used, or the file system's free space is close to `RESERVE`.
+    /// True if more than `percent` percent of the size limit is used, or if the file system's free space is less than twice the
+    /// reserve.
     pub(crate) fn is_nearly_full(&self, percent: u64) -> bool {
-        let bytes = self.catalog().bytes;
+        let bytes = self.catalog().total_file_bytes;
         bytes > self.bytes_max / 100 * percent || self.check_free(0, 200).is_err()
     }
 }
 
-/// Ignores the error of work that a deletion has made unnecessary.
-pub(crate) fn unless_deleted<T>(result: Result<T>) -> Result<()> {
+/// Treats `Error::Deleted` as success, because work on a deleted stream is no longer needed.
+pub(crate) fn ignore_deleted<T>(result: Result<T>) -> Result<()> {
     match result {
         Ok(_) | Err(Error::Deleted) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Ignores the error when the file to remove does not exist.
-pub(crate) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+/// Treats `NotFound` as success, for removing a file that might not exist.
+pub(crate) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
@@ -233,10 +251,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_system_bounds_a_store_without_a_bound() {
+    fn a_store_without_a_size_limit_is_still_limited_by_the_free_disk_space() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Disk::open(dir.path(), u64::MAX).unwrap();
         let refusal = disk.check_capacity(&Key::new("a", 1, JOURNAL), 1 << 60);
-        assert!(matches!(refusal, Err(Error::Full(why)) if why.contains("cluster's log")));
+        assert!(matches!(refusal, Err(Error::Full(message)) if message.contains("cluster's log")));
     }
 }

@@ -1,6 +1,6 @@
-//! The tantivy index for searching sessions. It has a document for each line of each journal, the append-only stream that holds a
-//! session's transcript. Each document records the offset at which its line ends, so the indexing progress is committed together
-//! with the lines. Everything here blocks.
+//! The tantivy index for searching coding-agent sessions. A session's transcript is stored in *journals*, which are append-only
+//! streams of lines. The index has one document for each line. Each document records the offset at which its line ends, so the
+//! indexing progress is committed together with the lines. All functions here block.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -17,11 +17,15 @@ use tantivy::{
 };
 
 use super::words::{excerpt, words};
-use crate::Hit;
+use crate::SearchHit;
 
+/// The id of the journal that contains the line. In this file, a `stream` is always such an id.
 const STREAM: Field = Field::from_field_id(0);
+/// The offset in the journal at which the line ends.
 const END: Field = Field::from_field_id(1);
+/// The line's words in lower case, which are searched.
 const WORDS: Field = Field::from_field_id(2);
+/// The line's text, from which excerpts are made.
 const TEXT: Field = Field::from_field_id(3);
 
 fn schema() -> Schema {
@@ -39,7 +43,8 @@ pub(super) struct Index {
     reader: IndexReader,
     /// The writer holds threads and memory, so it exists only while there is work.
     writer: Option<IndexWriter>,
-    changed: bool,
+    needs_commit: bool,
+    /// How many consecutive calls of `commit` had nothing to commit.
     idle_commits: u32,
 }
 
@@ -51,23 +56,23 @@ impl Index {
             return Err(TantivyError::InternalError("a file does not match its checksum".into()));
         }
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        // `changed` starts as true, so that the first commit resumes removals that a shutdown interrupted.
-        Ok(Self { index, reader, writer: None, changed: true, idle_commits: 0 })
+        // `needs_commit` starts as true, so that the first commit restarts any merges that a shutdown interrupted.
+        Ok(Self { index, reader, writer: None, needs_commit: true, idle_commits: 0 })
     }
 
-    /// How far each stream is indexed.
-    pub(super) fn ends(&self) -> Result<HashMap<u64, u64>> {
-        let mut found = HashMap::new();
+    /// For each journal, the offset up to which it is indexed.
+    pub(super) fn indexed_offsets(&self) -> Result<HashMap<u64, u64>> {
+        let mut offsets = HashMap::new();
         for segment in self.searcher().segment_readers() {
             let (streams, ends) = (segment.fast_fields().u64("stream")?, segment.fast_fields().u64("end")?);
             for (stream, end) in
                 segment.doc_ids_alive().filter_map(|doc| streams.first(doc).zip(ends.first(doc)))
             {
-                let known = found.entry(stream).or_default();
-                *known = end.max(*known);
+                let highest_end = offsets.entry(stream).or_default();
+                *highest_end = end.max(*highest_end);
             }
         }
-        Ok(found)
+        Ok(offsets)
     }
 
     pub(super) fn searcher(&self) -> Searcher {
@@ -81,7 +86,7 @@ impl Index {
                 let options =
                     IndexWriterOptions::builder().num_worker_threads(1).num_merge_threads(2).build();
                 let writer = self.index.writer_with_options(options)?;
-                // Only a merge removes deleted lines from the files, so a single deleted line must trigger one.
+                // Only a merge removes deleted lines from the files, so even a single deleted line must trigger a merge.
                 let mut policy = LogMergePolicy::default();
                 policy.set_del_docs_ratio_before_merge(f32::MIN_POSITIVE);
                 policy.set_max_docs_before_merge(u32::MAX as usize);
@@ -99,19 +104,21 @@ impl Index {
         document.add_u64(END, end);
         document.add_text(WORDS, words(text).fold(String::new(), |all, (_, word)| all + &word + " "));
         document.add_text(TEXT, text);
-        self.changed = true;
+        self.needs_commit = true;
         self.writer()?.add_document(document).map(drop)
     }
 
     pub(super) fn remove(&mut self, stream: u64) -> Result<()> {
-        self.changed = true;
+        self.needs_commit = true;
         self.writer()?.delete_term(Term::from_field_u64(STREAM, stream));
         Ok(())
     }
 
-    /// Makes changes searchable, follows merges, and drops the writer after an idle period.
+    /// Makes changes searchable. This is called periodically. A call is *idle* if nothing has changed. Every fourth idle call
+    /// picks up the results of background merges and deletes unused files. After 60 idle calls in a row the writer is dropped.
+    /// It is kept if deleted lines still await a merge, because the writer runs the merges.
     pub(super) fn commit(&mut self) -> Result<()> {
-        if std::mem::take(&mut self.changed) {
+        if std::mem::take(&mut self.needs_commit) {
             self.idle_commits = 0;
             self.writer()?.commit()?;
             return self.reader.reload();
@@ -123,8 +130,8 @@ impl Index {
             writer.garbage_collect_files().wait()?;
         }
         if self.idle_commits >= 60 {
-            self.changed = self.searcher().segment_readers().iter().any(|segment| segment.has_deletes());
-            self.writer.take_if(|_| !self.changed);
+            self.needs_commit = self.searcher().segment_readers().iter().any(|segment| segment.has_deletes());
+            self.writer.take_if(|_| !self.needs_commit);
         }
         Ok(())
     }
@@ -135,36 +142,39 @@ impl Index {
     }
 }
 
-/// For each scope (session), the first line that contains all of `wanted`. `scope_of` returns a stream's scope, or `None` if the
-/// stream must not be shown.
+/// Returns up to `limit` hits, at most one for each *scope* (session). A hit is the first line found that contains all the words
+/// in `wanted`. `scope_of` returns the scope of a journal, or `None` if the journal must not be shown.
 pub(super) fn find(
     searcher: &Searcher,
     wanted: &[String],
     limit: usize,
     scope_of: impl Fn(u64) -> Option<String>,
-) -> Result<Vec<Hit>> {
+) -> Result<Vec<SearchHit>> {
     let term = |word: &String| -> Box<dyn Query> {
         Box::new(TermQuery::new(Term::from_field_text(WORDS, word), IndexRecordOption::Basic))
     };
     let query = BooleanQuery::intersection(wanted.iter().map(term).collect());
     let weight = query.weight(EnableScoring::disabled_from_searcher(searcher))?;
-    let (mut hits, mut streams, mut scopes, mut last) = (Vec::new(), HashSet::new(), HashSet::new(), None);
-    for (number, segment) in searcher.segment_readers().iter().enumerate().rev() {
-        let (column, mut lines) = (segment.fast_fields().u64("stream")?, weight.scorer(segment, 1.0)?);
-        while lines.doc() != TERMINATED && hits.len() < limit {
-            let line = lines.doc();
+    let (mut hits, mut seen_streams, mut seen_scopes) = (Vec::new(), HashSet::new(), HashSet::new());
+    // Consecutive matches usually come from one journal, so comparing with the previous one saves most lookups in `seen_streams`.
+    let mut previous_stream = None;
+    for (segment_number, segment) in searcher.segment_readers().iter().enumerate().rev() {
+        let (stream_column, mut matching_lines) =
+            (segment.fast_fields().u64("stream")?, weight.scorer(segment, 1.0)?);
+        while matching_lines.doc() != TERMINATED && hits.len() < limit {
+            let line = matching_lines.doc();
             if !segment.is_deleted(line)
-                && let Some(stream) = column.first(line)
-                && last.replace(stream) != Some(stream)
-                && streams.insert(stream)
+                && let Some(stream) = stream_column.first(line)
+                && previous_stream.replace(stream) != Some(stream)
+                && seen_streams.insert(stream)
                 && let Some(scope) = scope_of(stream)
-                && scopes.insert(scope.clone())
+                && seen_scopes.insert(scope.clone())
             {
-                let document: TantivyDocument = searcher.doc(DocAddress::new(number as u32, line))?;
+                let document: TantivyDocument = searcher.doc(DocAddress::new(segment_number as u32, line))?;
                 let text = document.get_first(TEXT).and_then(|text| text.as_str()).unwrap_or_default();
-                hits.push(Hit { scope, excerpt: excerpt(text, wanted) });
+                hits.push(SearchHit { scope, excerpt: excerpt(text, wanted) });
             }
-            lines.advance();
+            matching_lines.advance();
         }
     }
     Ok(hits)

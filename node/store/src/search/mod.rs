@@ -1,6 +1,10 @@
-//! Full-text search in sessions. A background loop adds the new lines of this node's journals (the append-only streams that hold
-//! transcripts) to an index, and rebuilds the index whenever it fails. The beginning of a journal may be only in the archive, the
-//! store's copy in object storage.
+//! Full-text search in the transcripts of coding-agent sessions.
+//!
+//! The transcripts are kept in *journals*, which are append-only streams of lines. A background loop adds each new line to this
+//! node's search index. If an operation on the index fails, the loop deletes the index and builds it again.
+//!
+//! A node's copy of a journal sometimes lacks the beginning. That part is then read from the *archive*, a copy of the streams in
+//! object storage.
 
 mod index;
 mod words;
@@ -15,44 +19,49 @@ use tantivy::Searcher;
 use tokio::time::Instant;
 
 use self::index::Index;
-use crate::disk::unless_missing;
+use crate::disk::ignore_not_found;
 use crate::node::{Node, lock};
-use crate::streams::View;
+use crate::streams::ReportedStates;
 use crate::wire::Entry;
-use crate::{Error, Hit, JOURNAL, Key, Result};
+use crate::{Error, JOURNAL, Key, Result, SearchHit};
 
-/// A longer line is stored but not searched.
-const LINE_MAX: u64 = 64 << 20;
+/// Lines with more bytes than this are not indexed.
+const LINE_BYTES_MAX: u64 = 64 << 20;
+/// The most words in one search.
 const WORDS_MAX: usize = 100;
 
 #[derive(Default)]
 pub(crate) struct Search {
-    /// Created with the first line. Locked before `known`, and only off the async threads.
+    /// `None` until there is a line to index. Lock this only on a thread for blocking work. If both locks are needed, take this
+    /// one before `progress`.
     index: Mutex<Option<Index>>,
-    known: Mutex<Indexed>,
+    progress: Mutex<IndexProgress>,
 }
 
 #[derive(Default)]
-struct Indexed {
-    journals: HashMap<u64, Journal>,
+struct IndexProgress {
+    /// The position in each journal, by [`journal_id`].
+    journals: HashMap<u64, JournalPosition>,
     searcher: Option<Searcher>,
-    /// For each [`Lane`], whether it has at some time indexed everything while this node had all acknowledged data.
-    complete: [bool; 2],
-    /// A search has failed on the index.
-    broken: Option<Error>,
+    /// For each [`Lane`], whether it has ever finished indexing its journals while this node was caught up. A node is caught up
+    /// when it has all data whose writing the cluster has acknowledged.
+    has_completed: [bool; 2],
+    /// The index error that a search ran into. The background loop picks it up and rebuilds the index.
+    search_error: Option<Error>,
 }
 
+/// How far one journal has been read and indexed. Both positions are byte offsets.
 #[derive(Clone)]
-struct Journal {
+struct JournalPosition {
     key: Key,
     /// The end of the last indexed line.
-    done: u64,
-    /// How far the journal has been read. No line ends between `done` and here.
-    seen: u64,
+    indexed_upto: u64,
+    /// The end of what has been read. The bytes after `indexed_upto` are the beginning of an unfinished line.
+    read_upto: u64,
 }
 
-/// The two indexing tasks. Journals that begin in the archive have their own, so that an unavailable archive does not delay the
-/// others.
+/// One of the two indexing tasks. Journals whose beginning is only in the archive have a separate task, so that an unavailable
+/// archive does not delay the other journals.
 #[derive(Clone, Copy, PartialEq)]
 enum Lane {
     Local,
@@ -62,204 +71,250 @@ enum Lane {
 impl Search {
     pub(crate) fn close(&self) {
         let mut index = lock(&self.index);
-        *lock(&self.known) = Indexed::default();
+        *lock(&self.progress) = IndexProgress::default();
         index.take().into_iter().for_each(Index::close);
     }
 }
 
-fn id_of(key: &Key) -> u64 {
+/// Returns the number that identifies a journal in the index.
+fn journal_id(key: &Key) -> u64 {
     digest(&SHA256, key.path().as_bytes()).as_ref().get_u64_le()
 }
 
-fn failure(error: tantivy::TantivyError) -> Error {
+fn index_error(error: tantivy::TantivyError) -> Error {
     Error::Io(format!("the search index has failed: {error}; it is being rebuilt, so try again later"))
 }
 
 impl Node {
-    pub(crate) async fn search(self: &Arc<Self>, text: &str, limit: usize) -> Result<Vec<Hit>> {
-        let wanted: Vec<_> = words::words(text).map(|(_, word)| word).take(WORDS_MAX + 1).collect();
-        if wanted.len() > WORDS_MAX {
+    pub(crate) async fn search(self: &Arc<Self>, text: &str, limit: usize) -> Result<Vec<SearchHit>> {
+        let search_words: Vec<_> = words::words(text).map(|(_, word)| word).take(WORDS_MAX + 1).collect();
+        if search_words.len() > WORDS_MAX {
             return Err(Error::Invalid(format!("the search has too many words; use {WORDS_MAX} at most")));
         }
-        if wanted.is_empty() || limit == 0 || self.is_unused() {
+        // `is_unused` means that the cluster has never stored any stream.
+        if search_words.is_empty() || limit == 0 || self.is_unused() {
             return Ok(Vec::new());
         }
-        let is_complete = || lock(&self.search.known).complete == [true; 2];
+        let is_complete = || lock(&self.search.progress).has_completed == [true; 2];
         let deadline = Instant::now() + self.pace.max_wait;
         while !is_complete() && Instant::now() < deadline {
-            self.rest(0.05).await;
+            // A round is the base interval of the store's background loops.
+            self.sleep_rounds(0.05).await;
         }
-        let complete = is_complete();
-        match self.work(move |node| node.find_lines(&wanted, limit)).await {
-            Ok(hits) if hits.is_empty() && !complete => Err(Error::Unavailable(
+        let was_complete = is_complete();
+        match self.run_disk_job(move |node| node.find_lines(&search_words, limit)).await {
+            Ok(hits) if hits.is_empty() && !was_complete => Err(Error::Unavailable(
                 "this node has not yet indexed all transcripts of the other nodes and the archive; try again"
                     .into(),
             )),
-            Err(error @ Error::Io(_)) => Err(lock(&self.search.known).broken.insert(error).clone()),
+            Err(error @ Error::Io(_)) => Err(lock(&self.search.progress).search_error.insert(error).clone()),
             other => other,
         }
     }
 
-    fn find_lines(&self, wanted: &[String], limit: usize) -> Result<Vec<Hit>> {
-        let Some(searcher) = lock(&self.search.known).searcher.clone() else { return Ok(Vec::new()) };
-        let scope_of = |stream| {
-            let key = lock(&self.search.known).journals.get(&stream)?.key.clone();
+    fn find_lines(&self, search_words: &[String], limit: usize) -> Result<Vec<SearchHit>> {
+        let Some(searcher) = lock(&self.search.progress).searcher.clone() else { return Ok(Vec::new()) };
+        // The `scope` in a journal's key names its session. A deleted journal yields `None`, which hides its lines.
+        let scope_of = |id| {
+            let key = lock(&self.search.progress).journals.get(&id)?.key.clone();
             self.disk.state(&key).is_ok().then_some(key.scope)
         };
-        index::find(&searcher, wanted, limit, scope_of).map_err(failure)
+        index::find(&searcher, search_words, limit, scope_of).map_err(index_error)
     }
 
-    pub(crate) async fn index(self: &Arc<Self>) {
-        let mut pause = 1.0;
+    /// Runs the background loop that keeps the index up to date.
+    pub(crate) async fn maintain_search_index(self: &Arc<Self>) {
+        let mut pause_rounds = 1.0;
         loop {
-            let following = async {
-                self.work(Self::load_index).await?;
-                tokio::try_join!(self.lane(Lane::Local).boxed(), self.lane(Lane::Archived).boxed())
+            let indexing = async {
+                self.run_disk_job(Self::load_index).await?;
+                tokio::try_join!(self.run_lane(Lane::Local).boxed(), self.run_lane(Lane::Archived).boxed())
             };
-            if let Err(error) = following.await {
+            if let Err(error) = indexing.await {
                 tracing::warn!(%error, "rebuilding the search index");
             }
-            self.rest(pause).await;
-            pause = f64::min(pause * 2.0, 60.0);
-            let remove = |node: &Self| {
+            self.sleep_rounds(pause_rounds).await;
+            pause_rounds = f64::min(pause_rounds * 2.0, 60.0);
+            let delete_index = |node: &Self| {
                 node.search.close();
-                Ok(unless_missing(std::fs::remove_dir_all(node.config.dir.join("index")))?)
+                Ok(ignore_not_found(std::fs::remove_dir_all(node.config.dir.join("index")))?)
             };
-            self.work(remove).await.ok();
+            self.run_disk_job(delete_index).await.ok();
         }
     }
 
+    /// Opens the index on disk, if there is one, and restores the position in each journal.
     fn load_index(&self) -> Result<()> {
         self.search.close();
         let dir = self.config.dir.join("index");
         if !dir.exists() {
             return Ok(());
         }
-        let mut index = Index::open(&dir).map_err(failure)?;
-        let mut ends = index.ends().map_err(failure)?;
+        let mut index = Index::open(&dir).map_err(index_error)?;
+        let mut indexed_offsets = index.indexed_offsets().map_err(index_error)?;
+        // `changes` lists the streams that have changed since a cursor, and advances the cursor. From 0, it lists every stream.
         for Entry { key, state } in self.disk.changes(&mut 0) {
             if key.file == JOURNAL
                 && !state.deleted
-                && let Some(done) = ends.remove(&id_of(&key))
+                && let Some(indexed_upto) = indexed_offsets.remove(&journal_id(&key))
             {
-                lock(&self.search.known).journals.insert(id_of(&key), Journal { key, done, seen: done });
+                lock(&self.search.progress)
+                    .journals
+                    .insert(journal_id(&key), JournalPosition { key, indexed_upto, read_upto: indexed_upto });
             }
         }
-        ends.into_keys().try_for_each(|stream| index.remove(stream)).map_err(failure)?;
+        // The remaining journals no longer exist.
+        indexed_offsets.into_keys().try_for_each(|id| index.remove(id)).map_err(index_error)?;
         *lock(&self.search.index) = Some(index);
-        self.commit_index(false)
+        let has_deletions = false;
+        self.commit_index(has_deletions)
     }
 
     /// Indexes the journals of one lane as they grow. Returns only when the index has failed.
-    async fn lane(self: &Arc<Self>, lane: Lane) -> Result<()> {
-        let (mut cursor, mut due, mut committed) = (0, BTreeMap::new(), Instant::now());
+    async fn run_lane(self: &Arc<Self>, lane: Lane) -> Result<()> {
+        // `due_times` holds each journal that has unread data, with the time at which to read it.
+        let (mut cursor, mut due_times, mut last_commit) = (0, BTreeMap::new(), Instant::now());
         loop {
-            let (whole, now) = (self.disk.is_caught_up(), Instant::now());
-            let (mut deletions, mut more) = (false, false);
+            let (is_caught_up, now) = (self.disk.is_caught_up(), Instant::now());
+            let (mut has_deletions, mut has_more) = (false, false);
             for Entry { key, state } in self.disk.changes(&mut cursor) {
+                // `base` is where this node's copy of the stream begins.
+                let begins_in_archive = state.base.offset > 0;
                 if state.deleted {
-                    deletions |= key.is_scope() || key.file == JOURNAL;
-                } else if key.file == JOURNAL && (state.base.offset > 0) == (lane == Lane::Archived) {
-                    due.insert(key, now);
+                    // A scope key stands for all streams of one session.
+                    has_deletions |= key.is_scope() || key.file == JOURNAL;
+                } else if key.file == JOURNAL && begins_in_archive == (lane == Lane::Archived) {
+                    due_times.insert(key, now);
                 }
             }
-            let ready: Vec<_> = due.extract_if(.., |_, at| *at <= now).collect();
-            let commits = lane == Lane::Local || !ready.is_empty();
-            for (key, _) in ready {
-                match self.index_some(&key).await? {
+            let due_now: Vec<_> = due_times.extract_if(.., |_, at| *at <= now).collect();
+            // The local lane commits even when it is idle. A commit also picks up `search_error`.
+            let wants_commit = lane == Lane::Local || !due_now.is_empty();
+            for (key, _) in due_now {
+                match self.index_next_chunk(&key).await? {
                     Ok(true) | Err(Error::Deleted) => {}
-                    Ok(false) => more |= due.insert(key, now).is_none(),
+                    Ok(false) => has_more |= due_times.insert(key, now).is_none(),
                     Err(error) => {
-                        tracing::debug!(%key, %error, "cannot be indexed now");
-                        due.insert(key, Instant::now() + self.pace.round * 3);
+                        tracing::debug!(%key, %error, "cannot index this journal now; will try again");
+                        due_times.insert(key, Instant::now() + self.pace.round_interval * 3);
                     }
                 }
             }
-            if deletions || (commits && (!more || committed.elapsed() > self.pace.round)) {
-                self.work(move |node| node.commit_index(deletions)).await?;
-                committed = Instant::now();
+            if has_deletions
+                || (wants_commit && (!has_more || last_commit.elapsed() > self.pace.round_interval))
+            {
+                self.run_disk_job(move |node| node.commit_index(has_deletions)).await?;
+                last_commit = Instant::now();
             }
-            lock(&self.search.known).complete[lane as usize] |= whole && due.is_empty();
-            if !more {
-                self.rest(if whole { 1.0 } else { 0.25 }).await;
+            lock(&self.search.progress).has_completed[lane as usize] |= is_caught_up && due_times.is_empty();
+            if !has_more {
+                self.sleep_rounds(if is_caught_up { 1.0 } else { 0.25 }).await;
             }
         }
     }
 
-    fn commit_index(&self, deletions: bool) -> Result<()> {
+    /// Makes the added lines searchable. If `has_deletions` is true, it first removes the deleted journals from the index.
+    fn commit_index(&self, has_deletions: bool) -> Result<()> {
         let mut index = lock(&self.search.index);
-        let mut known = lock(&self.search.known);
-        known.broken.take().map_or(Ok(()), Err)?;
-        let mut gone = Vec::new();
-        if deletions {
-            gone.extend(known.journals.extract_if(|_, journal| self.disk.state(&journal.key).is_err()));
+        let mut progress = lock(&self.search.progress);
+        progress.search_error.take().map_or(Ok(()), Err)?;
+        let mut deleted_journals = Vec::new();
+        if has_deletions {
+            deleted_journals
+                .extend(progress.journals.extract_if(|_, journal| self.disk.state(&journal.key).is_err()));
         }
-        drop(known);
+        drop(progress);
         let Some(index) = index.as_mut() else { return Ok(()) };
-        gone.iter().try_for_each(|(stream, _)| index.remove(*stream)).map_err(failure)?;
-        index.commit().map_err(failure)?;
-        let _old = lock(&self.search.known).searcher.replace(index.searcher());
+        deleted_journals.iter().try_for_each(|(id, _)| index.remove(*id)).map_err(index_error)?;
+        index.commit().map_err(index_error)?;
+        // The binding makes the old searcher drop after the lock is released.
+        let _old_searcher = lock(&self.search.progress).searcher.replace(index.searcher());
         Ok(())
     }
 
-    /// Indexes one chunk and returns whether it was the last. The outer error means that the index failed; the inner one, that
-    /// the journal cannot be indexed now.
-    async fn index_some(self: &Arc<Self>, key: &Key) -> Result<Result<bool>> {
+    /// Indexes the next chunk of a journal, and returns whether the journal is now read to its end. The outer error means that
+    /// the index has failed. The inner error means that this journal cannot be indexed at the moment.
+    async fn index_next_chunk(self: &Arc<Self>, key: &Key) -> Result<Result<bool>> {
         let Ok(state) = self.disk.state(key) else { return Ok(Ok(true)) };
-        let fresh = || Journal { key: key.clone(), done: 0, seen: 0 };
-        let old = lock(&self.search.known).journals.entry(id_of(key)).or_insert_with(fresh).clone();
-        if old.seen >= state.end.offset {
+        let at_start = || JournalPosition { key: key.clone(), indexed_upto: 0, read_upto: 0 };
+        let position =
+            lock(&self.search.progress).journals.entry(journal_id(key)).or_insert_with(at_start).clone();
+        if position.read_upto >= state.end.offset {
             return Ok(Ok(true));
         }
-        let (lines, new) = match self.next_lines(&old, state.end.offset).await {
+        let (lines, new_position) = match self.read_next_lines(&position, state.end.offset).await {
             Ok(read) => read,
             Err(error) => return Ok(Err(error)),
         };
-        let is_last = new.seen >= state.end.offset;
-        match self.work(move |node| node.add_lines(old.seen, &lines, new)).await {
+        let is_last = new_position.read_upto >= state.end.offset;
+        match self.run_disk_job(move |node| node.add_lines(position.read_upto, &lines, new_position)).await {
             Err(full @ Error::Full(_)) => Ok(Err(full)),
             added => added.map(|added| Ok(added && is_last)),
         }
     }
 
-    /// The lines that end in the next chunk, and the journal's position after them.
-    async fn next_lines(self: &Arc<Self>, old: &Journal, length: u64) -> Result<(Vec<u8>, Journal)> {
-        let chunk = self.fetch(&old.key, old.seen, length - old.seen, &View::default()).await?;
-        let mut new = Journal { seen: chunk.end_offset(), ..old.clone() };
-        let Some(last) = chunk.bytes.iter().rposition(|byte| *byte == b'\n') else {
-            return Ok((Vec::new(), new));
+    /// Reads the next chunk of a journal that has `length` bytes. Returns the lines that end in this chunk, and the new position.
+    async fn read_next_lines(
+        self: &Arc<Self>,
+        position: &JournalPosition,
+        length: u64,
+    ) -> Result<(Vec<u8>, JournalPosition)> {
+        // `fetch` reads from any node or from the archive. The empty `ReportedStates` gives it no hint which node to ask first.
+        let chunk = self
+            .fetch(&position.key, position.read_upto, length - position.read_upto, &ReportedStates::default())
+            .await?;
+        let mut new_position = JournalPosition { read_upto: chunk.end_offset(), ..position.clone() };
+        let Some(last_newline) = chunk.bytes.iter().rposition(|byte| *byte == b'\n') else {
+            return Ok((Vec::new(), new_position));
         };
-        new.done = old.seen + last as u64 + 1;
-        let ended = &chunk.bytes[..=last];
-        if old.seen - old.done > LINE_MAX {
-            return Ok((ended.iter().copied().skip_while(|byte| *byte != b'\n').collect(), new));
+        new_position.indexed_upto = position.read_upto + last_newline as u64 + 1;
+        let complete_part = &chunk.bytes[..=last_newline];
+        if position.read_upto - position.indexed_upto > LINE_BYTES_MAX {
+            // The first line is too long, so leave out its text.
+            return Ok((
+                complete_part.iter().copied().skip_while(|byte| *byte != b'\n').collect(),
+                new_position,
+            ));
         }
-        let mut lines = Vec::from(self.fetch_all(&old.key, old.done, old.seen).await?.bytes);
-        lines.extend_from_slice(ended);
-        Ok((lines, new))
+        let mut lines =
+            Vec::from(self.fetch_all(&position.key, position.indexed_upto, position.read_upto).await?.bytes);
+        lines.extend_from_slice(complete_part);
+        Ok((lines, new_position))
     }
 
-    /// Adds the lines to the index. Returns false if the other lane has already added them, or the journal was deleted.
-    fn add_lines(&self, seen_before: u64, lines: &[u8], new: Journal) -> Result<bool> {
-        self.disk.check_free(lines.len() as u64, 100)?;
-        let (stream, mut slot) = (id_of(&new.key), lock(&self.search.index));
-        let seen = lock(&self.search.known).journals.get(&stream).map(|journal| journal.seen);
-        if seen != Some(seen_before) || self.disk.state(&new.key).is_err() {
+    /// Adds `lines` to the index, and moves the journal's position to `new_position`. Returns false if the journal was deleted,
+    /// or if the other lane has already added the lines. That can happen because a journal changes lanes when its beginning moves
+    /// to the archive.
+    fn add_lines(
+        &self,
+        expected_read_upto: u64,
+        lines: &[u8],
+        new_position: JournalPosition,
+    ) -> Result<bool> {
+        // The store reserves some disk space for the Raft log. Indexing must leave all of it free.
+        let reserve_percent = 100;
+        self.disk.check_free(lines.len() as u64, reserve_percent)?;
+        let (id, mut index_slot) = (journal_id(&new_position.key), lock(&self.search.index));
+        let read_upto = lock(&self.search.progress).journals.get(&id).map(|journal| journal.read_upto);
+        if read_upto != Some(expected_read_upto) || self.disk.state(&new_position.key).is_err() {
             return Ok(false);
         }
-        let mut end = new.done - lines.len() as u64;
+        let mut end = new_position.indexed_upto - lines.len() as u64;
         for line in lines.split_inclusive(|byte| *byte == b'\n') {
             end += line.len() as u64;
-            let text = (self.config.text_of)(&line[..line.len() - 1]);
-            if text.is_some() && slot.is_none() {
-                *slot = Some(Index::open(&self.config.dir.join("index")).map_err(failure)?);
+            let text = (self.config.searchable_text)(&line[..line.len() - 1]);
+            if text.is_some() && index_slot.is_none() {
+                *index_slot = Some(Index::open(&self.config.dir.join("index")).map_err(index_error)?);
             }
-            // The last line is added even without text: otherwise it would be read again at every start.
-            if let (Some(index), true) = (slot.as_mut(), text.is_some() || end == new.done) {
-                index.add(stream, end, &text.unwrap_or_default()).map_err(failure)?;
+            // The last line is added even if it has no searchable text. Otherwise the index would not record the position, and
+            // the node would read that line again after every restart.
+            if let (Some(index), true) =
+                (index_slot.as_mut(), text.is_some() || end == new_position.indexed_upto)
+            {
+                index.add(id, end, &text.unwrap_or_default()).map_err(index_error)?;
             }
         }
-        lock(&self.search.known).journals.insert(stream, new);
+        lock(&self.search.progress).journals.insert(id, new_position);
         Ok(true)
     }
 }

@@ -28,12 +28,12 @@ async fn archived(farm: &Farm) {
     });
 }
 
-fn reports_archive_error(farm: &Farm, node: u64, words: &str) -> bool {
-    farm.store(node).status().archive_error.is_some_and(|why| why.contains(words))
+fn reports_archive_error(farm: &Farm, node: u64, text: &str) -> bool {
+    farm.store(node).status().archive_error.is_some_and(|why| why.contains(text))
 }
 
 #[tokio::test]
-async fn a_cluster_is_restored_from_an_archive_that_goes_away_and_lists_in_pages() {
+async fn a_cluster_is_restored_from_an_archive_despite_outages_and_paged_listings() {
     let server = Server::moto().await;
     server.away.send_replace(true);
     let mut farm = farm_with(2, server.config(SECRET)).await;
@@ -51,7 +51,7 @@ async fn a_cluster_is_restored_from_an_archive_that_goes_away_and_lists_in_pages
     archived(&farm).await;
     farm.world().keys.push([8; 32]);
     farm.world().leader = 2;
-    retrying!(farm.store(2).delete("e")).unwrap();
+    retrying!(farm.store(2).delete_scope("e")).unwrap();
     farm.put(1, &blob("a"), 0, &pack).await;
     archived(&farm).await;
 
@@ -60,12 +60,12 @@ async fn a_cluster_is_restored_from_an_archive_that_goes_away_and_lists_in_pages
     (1..=2).for_each(|node| farm.start(node));
     until!(reports_archive_error(&farm, 1, "cannot be used"));
     assert_unavailable!(farm.store(1).scopes());
-    assert_unavailable!(farm.store(1).secure(&journal("a")));
+    assert_unavailable!(farm.store(1).replicate_longest_copy(&journal("a")));
     assert_unavailable!(farm.store(1).search("line", 1));
     server.away.send_replace(false);
     assert_eq!(retrying!(farm.store(1).scopes()).unwrap(), scopes[..4]);
     assert_eq!(retrying!(farm.store(1).list("e")), Err(Error::Deleted));
-    assert_eq!(retrying!(farm.store(1).secure(&blob("a"))), Ok(4_300_000));
+    assert_eq!(retrying!(farm.store(1).replicate_longest_copy(&blob("a"))), Ok(4_300_000));
     assert!(farm.get(1, &blob("a")).await == pack);
     assert!(matches!(retrying!(farm.store(1).append(&journal("a"), 0, "x".into())), Err(Error::Conflict(_))));
     farm.put(1, &journal("a"), 6, "line\nsecond\n").await;
@@ -88,7 +88,7 @@ async fn a_refused_key_is_reported_and_nothing_is_evicted() {
     farm.start(1);
     until!(farm.store(1).status().bytes == 0);
     assert_eq!(farm.get(1, &blob("a")).await, bytes);
-    retrying!(farm.store(1).delete("a")).unwrap();
+    retrying!(farm.store(1).delete_scope("a")).unwrap();
     let data = server.home.path().join("data");
     until!(files(&data) == [data.join("bucket/some/prefix/deleted/s-a/gone")]);
 }
@@ -104,7 +104,7 @@ async fn s3_the_archive_remembers_a_deletion_that_all_nodes_have_forgotten() {
     assert!(!mentions(dir.path(), "plain words"));
     let object = files(&dir.path().join("streams/s-a")).remove(0);
     let bytes = std::fs::read(&object).unwrap();
-    retrying!(farm.store(1).delete("a")).unwrap();
+    retrying!(farm.store(1).delete_scope("a")).unwrap();
     until!(!dir.path().join("streams/s-a").exists());
     farm.stop_and_wipe_all().await;
     // Put the object back, as a delayed upload of a former leader would.
@@ -119,7 +119,7 @@ async fn s3_the_archive_remembers_a_deletion_that_all_nodes_have_forgotten() {
 }
 
 #[tokio::test]
-async fn s5_small_objects_are_joined_and_need_their_key_and_directory() {
+async fn s5_small_objects_are_merged_and_reading_needs_their_key_and_directory() {
     let root = tempfile::tempdir().unwrap();
     let (dir, elsewhere) = (root.path().join("new"), root.path().join("elsewhere"));
     let mut farm = farm_with(1, in_directory(&dir)).await;
@@ -135,13 +135,13 @@ async fn s5_small_objects_are_joined_and_need_their_key_and_directory() {
     assert_unavailable!(farm.store(1).scopes());
     std::fs::rename(&elsewhere, &dir).unwrap();
     let refusal = retrying!(farm.store(1).read(&blob("a"), 0, 9)).unwrap_err();
-    assert!(refusal.to_string().contains("needs a key"), "{refusal}");
+    assert!(refusal.to_string().contains("needs an encryption key"), "{refusal}");
     farm.world().keys.insert(0, [7; 32]);
     assert_eq!(farm.get(1, &blob("a")).await, [b'x'; 19]);
 }
 
 #[tokio::test]
-async fn only_what_was_read_back_is_dropped_and_a_blob_may_outgrow_the_nodes() {
+async fn only_data_verified_in_the_archive_is_evicted_and_a_blob_may_exceed_bytes_max() {
     let (dir, mut farm) = (tempfile::tempdir().unwrap(), Farm::plan(2));
     (farm.archive, farm.bytes_max) = (Some(in_directory(dir.path())), 100_000);
     let (farm, bytes) = (farm.running().await, noise(1, 300_000));

@@ -13,13 +13,13 @@ async fn half_written_appends_lose_no_data() {
             edit(&file, |bytes| bytes.extend_from_within(..12));
         }
         farm.open(1);
-        assert!(farm.store(1).status().whole);
+        assert!(farm.store(1).status().is_caught_up);
     }
     assert_eq!(farm.get(1, &key).await, b"abcabc");
 }
 
 #[tokio::test]
-async fn a_damaged_or_lost_ledger_is_made_again_from_the_files() {
+async fn a_damaged_or_lost_ledger_is_rebuilt_from_the_files() {
     let (mut farm, key) = (Farm::plan(1).without_loops().await, blob("a"));
     farm.put(1, &key, 0, "abc").await;
     for lost in [false, true] {
@@ -29,7 +29,7 @@ async fn a_damaged_or_lost_ledger_is_made_again_from_the_files() {
             false => edit(&farm.dir(1).join("ledger"), |bytes| bytes[60] ^= 1),
         }
         farm.open(1);
-        assert!(!farm.store(1).status().whole);
+        assert!(!farm.store(1).status().is_caught_up);
         farm.start(1);
         assert_eq!(farm.get(1, &key).await, b"abc");
     }
@@ -40,8 +40,8 @@ async fn damaged_copies_are_repaired_without_being_read() {
     let (mut farm, key, bytes) = (Farm::plan(2).without_loops().await, blob("a"), noise(1, 2000));
     farm.put(1, &key, 0, &bytes[..1000]).await;
     farm.put(1, &key, 1000, &bytes[1000..]).await;
-    for (node, place) in [(1, 500), (2, 1500)] {
-        edit(&farm.file(node, &key), |bytes| bytes[place] ^= 1);
+    for (node, offset) in [(1, 500), (2, 1500)] {
+        edit(&farm.file(node, &key), |bytes| bytes[offset] ^= 1);
         farm.start(node);
     }
     farm.holds(1, &key, &bytes).await;
@@ -49,7 +49,7 @@ async fn damaged_copies_are_repaired_without_being_read() {
 }
 
 #[tokio::test]
-async fn a_stream_is_cut_only_when_all_have_said_that_they_lack_it() {
+async fn a_stream_is_truncated_only_when_every_node_reports_the_data_missing() {
     let (mut farm, key, bytes) = (Farm::plan(3).without_loops().await, blob("a"), noise(1, 2000));
     farm.stop(3).await;
     farm.put(1, &key, 0, &bytes[..1000]).await;
@@ -61,10 +61,10 @@ async fn a_stream_is_cut_only_when_all_have_said_that_they_lack_it() {
     assert_unavailable!(farm.store(1).read(&key, 1000, 9));
     assert_eq!(retrying!(farm.store(1).list("a")).unwrap()[0].length, 2000);
     farm.start(3);
-    until!(farm.store(1).secure(&key).await == Ok(1000));
+    until!(farm.store(1).replicate_longest_copy(&key).await == Ok(1000));
     farm.put(1, &key, 1000, &bytes[1000..]).await;
     assert_eq!(farm.get(2, &key).await, bytes);
-    retrying!(farm.store(1).discard(&key)).unwrap();
+    retrying!(farm.store(1).delete_stream(&key)).unwrap();
     until!((1..=3).all(|node| files(&farm.dir(node).join("streams")).is_empty()));
 }
 
@@ -74,7 +74,7 @@ async fn the_ledger_does_not_grow_with_appends() {
     for offset in 0..220 {
         farm.put(1, &key, offset, "x").await;
     }
-    retrying!(farm.store(1).delete("b")).unwrap();
+    retrying!(farm.store(1).delete_scope("b")).unwrap();
     farm.start(1);
     until!(farm.dir(1).join("ledger").metadata().unwrap().len() < 1000);
     farm.put(1, &key, 220, "x").await;

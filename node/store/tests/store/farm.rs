@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use stratavore_store::{ArchiveConfig, CHUNK_MAX, Cluster, Config, Key, MESSAGE_MAX, Pace, Store};
+use stratavore_store::{ArchiveConfig, CHUNK_MAX, Cluster, Config, Key, MESSAGE_MAX, Store, Timing};
 use tokio::task::JoinHandle;
 
 pub(crate) fn is_long() -> bool {
@@ -63,6 +63,7 @@ pub(crate) fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     std::fs::write(path, bytes).unwrap();
 }
 
+/// The simulated cluster state and network that all stores share.
 #[derive(Default)]
 pub(crate) struct World {
     pub stores: BTreeMap<u64, Store>,
@@ -81,7 +82,7 @@ pub(crate) struct World {
 struct Member(u64, Arc<Mutex<World>>);
 
 impl Cluster for Member {
-    fn me(&self) -> u64 {
+    fn own_node_id(&self) -> u64 {
         self.0
     }
     fn voters(&self) -> Vec<Vec<u64>> {
@@ -102,14 +103,17 @@ impl Cluster for Member {
         if world.frozen.contains(&node) {
             return std::future::pending().boxed();
         }
-        let [arrives, returns] = [(); 2].map(|()| world.rng.below(100) >= world.loss);
-        let store =
-            world.stores.get(&node).filter(|_| arrives && world.stores.contains_key(&self.0)).cloned();
+        let [request_arrives, answer_arrives] = [(); 2].map(|()| world.rng.below(100) >= world.loss);
+        let store = world
+            .stores
+            .get(&node)
+            .filter(|_| request_arrives && world.stores.contains_key(&self.0))
+            .cloned();
         async move {
-            let answer = store.ok_or("down")?.answer(request.clone()).await;
+            let answer = store.ok_or("down")?.handle_request(request.clone()).await;
             assert!(request.len().max(answer.len()) <= MESSAGE_MAX);
             shared.lock().unwrap().bytes += request.len() + answer.len();
-            if returns { Ok(answer) } else { Err("lost".into()) }
+            if answer_arrives { Ok(answer) } else { Err("lost".into()) }
         }
         .boxed()
     }
@@ -119,7 +123,7 @@ pub(crate) struct Farm {
     pub world: Arc<Mutex<World>>,
     pub bytes_max: u64,
     pub archive: Option<ArchiveConfig>,
-    pub pace: Pace,
+    pub pace: Timing,
     loops: BTreeMap<u64, JoinHandle<()>>,
     root: tempfile::TempDir,
 }
@@ -137,10 +141,10 @@ impl Farm {
             world: Arc::new(Mutex::new(world)),
             bytes_max: 1 << 40,
             archive: None,
-            pace: Pace {
-                round: Duration::from_millis(40),
+            pace: Timing {
+                round_interval: Duration::from_millis(40),
                 max_wait: Duration::from_millis(200),
-                ..Pace::default()
+                ..Timing::default()
             },
             loops: BTreeMap::new(),
             root: tempfile::tempdir().unwrap(),
@@ -156,7 +160,7 @@ impl Farm {
     /// Opens and initialises all stores without starting their loops, so nothing is repaired in the background.
     pub(crate) async fn without_loops(self) -> Self {
         self.voters().into_iter().for_each(|node| self.open(node));
-        retrying!(self.store(1).found()).unwrap();
+        retrying!(self.store(1).initialize()).unwrap();
         self.whole().await;
         self
     }
@@ -167,8 +171,9 @@ impl Farm {
         farm
     }
 
+    /// Waits until every voter has caught up.
     pub(crate) async fn whole(&self) {
-        until!(self.voters().into_iter().all(|node| self.store(node).status().whole));
+        until!(self.voters().into_iter().all(|node| self.store(node).status().is_caught_up));
     }
 
     pub(crate) fn voters(&self) -> Vec<u64> {
@@ -194,9 +199,14 @@ impl Farm {
     pub(crate) fn open(&self, node: u64) {
         let text_of =
             |line: &[u8]| str::from_utf8(line).ok().filter(|line| !line.starts_with('#')).map(String::from);
-        let config =
-            Config { dir: self.dir(node), bytes_max: self.bytes_max, archive: self.archive.clone(), text_of };
-        let store = Store::open_paced(config, Arc::new(Member(node, self.world.clone())), self.pace).unwrap();
+        let config = Config {
+            dir: self.dir(node),
+            bytes_max: self.bytes_max,
+            archive: self.archive.clone(),
+            searchable_text: text_of,
+        };
+        let store =
+            Store::open_with_timing(config, Arc::new(Member(node, self.world.clone())), self.pace).unwrap();
         self.world().stores.insert(node, store);
     }
 
@@ -215,7 +225,7 @@ impl Farm {
     }
 
     pub(crate) fn wipe(&self, node: u64) {
-        // A running store may make files meanwhile.
+        // A running store may create files during the removal.
         while std::fs::remove_dir_all(self.dir(node)).is_err() && self.dir(node).exists() {}
     }
 
@@ -227,8 +237,9 @@ impl Farm {
         }
     }
 
+    /// Sleeps for `count` rounds of the stores' background loop.
     pub(crate) async fn rounds(&self, count: u32) {
-        tokio::time::sleep(self.pace.round * count).await;
+        tokio::time::sleep(self.pace.round_interval * count).await;
     }
 
     pub(crate) async fn put(&self, node: u64, key: &Key, mut offset: u64, bytes: impl AsRef<[u8]>) -> u64 {
@@ -270,10 +281,12 @@ impl Farm {
         Some(bytes)
     }
 
+    /// Waits until the node's file contains exactly `bytes`.
     pub(crate) async fn holds(&self, node: u64, key: &Key, bytes: impl AsRef<[u8]>) {
         until!(self.held(node, key).as_deref() == Some(bytes.as_ref()));
     }
 
+    /// The sorted scopes in which a search on `node` finds `words`.
     pub(crate) async fn found_in(&self, node: u64, words: &str) -> Vec<String> {
         let hits = retrying!(self.store(node).search(words, 1000)).unwrap();
         let mut scopes: Vec<_> = hits.into_iter().map(|hit| hit.scope).collect();

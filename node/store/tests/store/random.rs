@@ -19,7 +19,7 @@ async fn write(world: Arc<Mutex<World>>, key: Key, seed: u64, done: Arc<AtomicBo
         tokio::time::sleep(Duration::from_millis(rng.below(150))).await;
         let Some(store) = world.lock().unwrap().stores.get(&(1 + rng.below(3))).cloned() else { continue };
         if will_delete && acknowledged > 3000 {
-            match store.delete(&key.scope).await {
+            match store.delete_scope(&key.scope).await {
                 Ok(()) => return None,
                 Err(_) => continue,
             }
@@ -27,7 +27,7 @@ async fn write(world: Arc<Mutex<World>>, key: Key, seed: u64, done: Arc<AtomicBo
         let from = acknowledged.saturating_sub((rng.below(2) * rng.below(2000)) as usize);
         let to = bytes.len().min(acknowledged + rng.below(1000) as usize);
         let outcome = match rng.below(6) {
-            0 => store.secure(&key).await,
+            0 => store.replicate_longest_copy(&key).await,
             1 => store.read(&key, from as u64, 5000).await.map(|read| {
                 assert!(
                     bytes[from..].starts_with(&read) && (from == acknowledged || !read.is_empty()),
@@ -67,8 +67,8 @@ async fn inject_fault(farm: &mut Farm, rng: &mut Rng, keys: &[Key], kind: u64) {
     farm.stop(node).await;
     farm.rounds(rng.below(6) as u32).await;
     let flip = |bytes: &mut Vec<u8>| {
-        let place = rng.below(bytes.len().max(1) as u64) as usize;
-        bytes.iter_mut().skip(place).take(1).for_each(|byte| *byte ^= 0x40);
+        let offset = rng.below(bytes.len().max(1) as u64) as usize;
+        bytes.iter_mut().skip(offset).take(1).for_each(|byte| *byte ^= 0x40);
     };
     match kind {
         1 => farm.wipe(node),
@@ -118,9 +118,9 @@ async fn run_with_faults(seed: u64, faults: u64) {
     until!(writers.iter().all(|writer| writer.is_finished()));
     farm.stop(3).await;
     for (key, writer) in keys.iter().zip(writers) {
-        let promised = writer.await.unwrap();
+        let acknowledged = writer.await.unwrap();
         for node in 1..=2 {
-            match &promised {
+            match &acknowledged {
                 Some(bytes) => assert!(farm.get(node, key).await.starts_with(bytes), "{key} at node {node}"),
                 None => until!(farm.store(node).is_deleted(&key.scope) && !farm.file(node, key).exists()),
             }

@@ -2,7 +2,7 @@
 //! needs a majority of nodes that have caught up with all acknowledged data. S5: copies of a stream are compared by their bytes,
 //! however those were split into appends.
 
-use stratavore_store::{Error, Stream};
+use stratavore_store::{Error, StreamInfo};
 
 use crate::farm::{Farm, blob, files, journal, noise};
 
@@ -23,8 +23,8 @@ async fn s3_a_node_that_missed_a_deletion_does_not_undo_it() {
         farm.holds(3, &key, "#line\n").await;
     }
     farm.stop(3).await;
-    retrying!(farm.store(1).delete("a")).unwrap();
-    retrying!(farm.store(1).discard(&blob("b"))).unwrap();
+    retrying!(farm.store(1).delete_scope("a")).unwrap();
+    retrying!(farm.store(1).delete_stream(&blob("b"))).unwrap();
     farm.stop(1).await;
     farm.stop(2).await;
     farm.start(2);
@@ -33,10 +33,10 @@ async fn s3_a_node_that_missed_a_deletion_does_not_undo_it() {
     assert!(!store.is_deleted("a"));
     assert_eq!(retrying!(store.scopes()).unwrap(), ["b"]);
     assert_eq!(retrying!(store.list("a")), Err(Error::Deleted));
-    assert_eq!(retrying!(store.list("b")).unwrap(), [Stream { key: journal("b"), length: 6 }]);
+    assert_eq!(retrying!(store.list("b")).unwrap(), [StreamInfo { key: journal("b"), length: 6 }]);
     for key in [journal("a"), blob("a"), blob("b")] {
         assert_eq!(retrying!(store.read(&key, 0, 9)), Err(Error::Deleted));
-        assert_eq!(retrying!(store.secure(&key)), Err(Error::Deleted));
+        assert_eq!(retrying!(store.replicate_longest_copy(&key)), Err(Error::Deleted));
         assert_eq!(retrying!(store.append(&key, 0, "#".into())), Err(Error::Deleted));
     }
     for node in 1..=3 {
@@ -44,11 +44,11 @@ async fn s3_a_node_that_missed_a_deletion_does_not_undo_it() {
         until!(files(&farm.dir(node).join("streams")) == [farm.file(node, &journal("b"))]);
         assert!(farm.store(node).is_deleted("a") && !farm.store(node).is_deleted("b"));
     }
-    retrying!(store.delete("a")).unwrap();
+    retrying!(store.delete_scope("a")).unwrap();
 }
 
 #[tokio::test]
-async fn s3_what_all_others_lack_is_not_deleted() {
+async fn s3_a_stream_that_only_one_node_has_is_not_deleted() {
     let mut farm = with_a_lagging_node().await;
     for node in [2, 3] {
         farm.stop(node).await;
@@ -65,22 +65,22 @@ async fn s4_a_minority_acknowledges_nothing() {
     farm.stop(3).await;
     assert_unavailable!(farm.store(1).append(&journal("a"), 0, "line\n".into()));
     assert_unavailable!(farm.store(1).list("a"));
-    assert_unavailable!(farm.store(1).delete("a"));
+    assert_unavailable!(farm.store(1).delete_scope("a"));
 }
 
 #[tokio::test]
-async fn s4_reading_asks_a_majority_and_secure_writes_back() {
+async fn s4_reading_asks_a_majority_and_replicate_longest_copy_writes_back() {
     let mut farm = with_a_lagging_node().await;
     farm.stop(1).await;
     assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
     assert_eq!(retrying!(farm.store(3).list("a")).unwrap()[0].length, 5);
     assert_eq!(farm.held(3, &journal("a")), None);
-    assert_eq!(retrying!(farm.store(3).secure(&journal("a"))), Ok(5));
+    assert_eq!(retrying!(farm.store(3).replicate_longest_copy(&journal("a"))), Ok(5));
     assert_eq!(farm.held(3, &journal("a")).unwrap(), b"line\n");
 }
 
 #[tokio::test]
-async fn s4_an_emptied_node_counts_only_after_catching_up() {
+async fn s4_a_wiped_node_counts_only_after_catching_up() {
     for while_running in [false, true] {
         let mut farm = with_a_lagging_node().await;
         farm.stop(2).await;
@@ -94,9 +94,9 @@ async fn s4_an_emptied_node_counts_only_after_catching_up() {
         farm.rounds(3).await;
         farm.world().unused = false;
         assert_unavailable!(farm.store(3).list("a"));
-        assert_unavailable!(farm.store(3).secure(&journal("a")));
+        assert_unavailable!(farm.store(3).replicate_longest_copy(&journal("a")));
         assert_unavailable!(farm.store(1).append(&journal("b"), 0, "x".into()));
-        until!(!farm.store(1).status().whole);
+        until!(!farm.store(1).status().is_caught_up);
         farm.open(2);
         farm.whole().await;
         farm.stop(2).await;
@@ -105,13 +105,13 @@ async fn s4_an_emptied_node_counts_only_after_catching_up() {
 }
 
 #[tokio::test]
-async fn s4_one_voter_grows_to_three_and_learners_are_not_whole() {
+async fn s4_one_voter_grows_to_three_and_learners_do_not_count_as_caught_up() {
     let mut farm = Farm::plan(1);
     (1..=3).for_each(|node| farm.start(node));
     farm.put(2, &blob("a"), 0, "one").await;
     farm.holds(3, &blob("a"), "one").await;
     farm.rounds(5).await;
-    assert!(!farm.store(3).status().whole);
+    assert!(!farm.store(3).status().is_caught_up);
     farm.stop(2).await;
     farm.stop(3).await;
     farm.put(1, &blob("a"), 3, "two").await;
@@ -127,17 +127,17 @@ async fn s4_one_voter_grows_to_three_and_learners_are_not_whole() {
 #[tokio::test]
 async fn s4_remaining_voters_get_all_data_before_others_are_removed() {
     let farm = with_a_lagging_node().await;
-    retrying!(farm.store(1).hand_over(&[3])).unwrap();
+    retrying!(farm.store(1).replicate_to_majority_of(&[3])).unwrap();
     farm.world().voters = vec![vec![3]];
     assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
 }
 
 #[tokio::test]
-async fn s4_a_first_use_with_a_node_down_needs_founding() {
+async fn s4_first_use_with_a_node_down_needs_a_call_to_initialize() {
     let mut farm = Farm::plan(3);
     (1..=2).for_each(|node| farm.start(node));
     assert_unavailable!(farm.store(1).scopes());
-    retrying!(farm.store(2).found()).unwrap();
+    retrying!(farm.store(2).initialize()).unwrap();
     farm.put(1, &blob("a"), 0, "x").await;
     farm.start(3);
     farm.whole().await;
@@ -158,7 +158,7 @@ async fn s5_a_repeated_append_may_be_longer_but_not_different() {
 }
 
 #[tokio::test]
-async fn s5_joined_pieces_are_neither_missed_nor_fetched_for_ever() {
+async fn s5_merged_appends_reach_a_lagging_node_and_are_not_fetched_repeatedly() {
     let mut farm = Farm::plan(3).running().await;
     let (key, bytes) = (blob("a"), noise(1, 40_000));
     for (number, piece) in bytes.chunks(1000).enumerate() {
@@ -182,7 +182,7 @@ async fn s5_joined_pieces_are_neither_missed_nor_fetched_for_ever() {
 }
 
 #[tokio::test]
-async fn s5_other_bytes_of_the_same_length_yield_to_the_majority() {
+async fn s5_a_differing_copy_of_the_same_length_is_replaced_by_the_majority_copy() {
     let mut farm = with_a_lagging_node().await;
     farm.world().voters = vec![vec![3]];
     farm.put(3, &journal("a"), 0, "lime\n").await;
@@ -194,7 +194,7 @@ async fn s5_other_bytes_of_the_same_length_yield_to_the_majority() {
 }
 
 #[tokio::test]
-async fn s4_a_new_node_catches_up_beyond_its_bound() {
+async fn s4_a_new_node_catches_up_even_beyond_its_bytes_max() {
     let mut farm = Farm::plan(2).without_loops().await;
     farm.put(1, &blob("a"), 0, noise(1, 5000)).await;
     farm.stop(2).await;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use stratavore_store::{Key, Pace};
+use stratavore_store::{Key, Timing};
 
 use crate::farm::{Farm, Rng, blob, edit, files, is_long, journal, mentions};
 
@@ -27,7 +27,7 @@ async fn all_words_must_be_in_one_whole_line() {
 }
 
 #[tokio::test]
-async fn s3_deleted_words_leave_the_files_of_the_index() {
+async fn s3_deleted_words_are_removed_from_the_index_files() {
     let mut farm = Farm::plan(1).without_loops().await;
     for (scope, line) in [("a", "qzjxkvwpy\n"), ("b", "mfgbhucdt\n"), ("c", "stays\n")] {
         farm.put(1, &journal(scope), 0, line).await;
@@ -35,19 +35,19 @@ async fn s3_deleted_words_leave_the_files_of_the_index() {
     farm.start(1);
     until!(farm.found_in(1, "stays").await == ["c"]);
     assert!(["qzjxkvwpy", "mfgbhucdt"].iter().all(|word| mentions(&farm.dir(1).join("index"), word)));
-    retrying!(farm.store(1).delete("a")).unwrap();
+    retrying!(farm.store(1).delete_scope("a")).unwrap();
     assert!(farm.found_in(1, "qzjxkvwpy").await.is_empty());
     until!(!mentions(&farm.dir(1), "qzjxkvwpy"));
     farm.stop(1).await;
     farm.open(1);
-    retrying!(farm.store(1).discard(&journal("b"))).unwrap();
+    retrying!(farm.store(1).delete_stream(&journal("b"))).unwrap();
     farm.start(1);
     until!(!mentions(&farm.dir(1), "mfgbhucdt"));
     assert_eq!(farm.found_in(1, "stays").await, ["c"]);
 }
 
 #[tokio::test]
-async fn the_index_goes_on_after_a_restart_and_is_rebuilt_after_damage() {
+async fn indexing_resumes_after_a_restart_and_a_damaged_index_is_rebuilt() {
     let mut farm = Farm::plan(1).running().await;
     let end = farm.put(1, &journal("a"), 0, "one\ntw").await;
     until!(farm.found_in(1, "one").await == ["a"]);
@@ -56,7 +56,7 @@ async fn the_index_goes_on_after_a_restart_and_is_rebuilt_after_damage() {
     farm.put(1, &journal("a"), end, "o\n").await;
     until!(farm.found_in(1, "two").await == ["a"]);
     farm.stop(1).await;
-    for file in files(&farm.dir(1)).iter().filter(|file| file.extension().is_some_and(|end| end == "term")) {
+    for file in files(&farm.dir(1)).iter().filter(|file| file.extension().is_some_and(|ext| ext == "term")) {
         edit(file, |bytes| bytes[20] ^= 1);
     }
     farm.start(1);
@@ -65,9 +65,9 @@ async fn the_index_goes_on_after_a_restart_and_is_rebuilt_after_damage() {
 
 /// Prints the search times; they are not asserted.
 #[tokio::test]
-async fn many_lines_at_the_real_pace() {
+async fn many_lines_are_searched_with_default_timing() {
     let mut farm = Farm::plan(1);
-    farm.pace = Pace::default();
+    farm.pace = Timing::default();
     let (farm, mut rng) = (farm.running().await, Rng(1));
     let lines = if is_long() { 10_000 } else { 10 };
     for scope in 0..100 {

@@ -15,6 +15,7 @@ pub(crate) const SECRET: &str = "made-up-secret-for-the-tests-of-the-store";
 pub(crate) struct Server {
     child: Child,
     pub home: tempfile::TempDir,
+    /// While true, the relay drops all connections.
     pub away: watch::Sender<bool>,
     port: u16,
 }
@@ -81,7 +82,7 @@ impl Server {
             ("endpoint", &*endpoint),
             ("access_key_id", KEY_ID),
             ("secret_access_key", secret),
-            // Together they switch off a proxy that the environment may name.
+            // These two options together disable any proxy set in the environment.
             ("proxy_url", &*endpoint),
             ("proxy_excludes", "127.0.0.1"),
         ];
@@ -91,14 +92,14 @@ impl Server {
 }
 
 async fn relay(listener: TcpListener, port: u16, away: watch::Receiver<bool>) {
-    while let Ok((mut outer, _)) = listener.accept().await {
+    while let Ok((mut client, _)) = listener.accept().await {
         let mut away = away.clone();
         tokio::spawn(async move {
-            let Ok(mut inner) = TcpStream::connect(("127.0.0.1", port)).await else { return };
+            let Ok(mut server) = TcpStream::connect(("127.0.0.1", port)).await else { return };
             tokio::select! {
                 biased;
                 _ = away.wait_for(|away| *away) => {}
-                _ = tokio::io::copy_bidirectional(&mut outer, &mut inner) => {}
+                _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
             }
         });
     }

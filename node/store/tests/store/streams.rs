@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use stratavore_store::{CHUNK_MAX, Error, Key, Pace};
+use stratavore_store::{CHUNK_MAX, Error, Key, Timing};
 
 use crate::farm::{Farm, blob, is_long, journal, noise};
 
@@ -16,9 +16,9 @@ async fn an_unused_store_makes_no_file_and_no_call() {
     let store = farm.store(1);
     assert_eq!(store.scopes().await, Ok(vec![]));
     assert_eq!(store.search("x", 1).await, Ok(vec![]));
-    assert_eq!(store.secure(&blob("a")).await, Ok(0));
+    assert_eq!(store.replicate_longest_copy(&blob("a")).await, Ok(0));
     assert_unavailable!(store.append(&blob("a"), 0, "x".into()));
-    assert!(store.status().whole && !farm.dir(1).exists());
+    assert!(store.status().is_caught_up && !farm.dir(1).exists());
     assert_eq!(farm.world().calls, 0);
 }
 
@@ -27,8 +27,8 @@ async fn odd_names_work_and_bad_input_is_refused() {
     let farm = Farm::plan(1).without_loops().await;
     let (store, long) = (farm.store(1), "x".repeat(128));
     for name in ["", "a/b", "ä", "a b", &format!("{long}x")] {
-        assert!(matches!(store.delete(name).await, Err(Error::Invalid(_))));
-        assert!(matches!(store.discard(&Key::new("a", 0, name)).await, Err(Error::Invalid(_))));
+        assert!(matches!(store.delete_scope(name).await, Err(Error::Invalid(_))));
+        assert!(matches!(store.delete_stream(&Key::new("a", 0, name)).await, Err(Error::Invalid(_))));
         assert!(matches!(store.append(&blob(name), 0, "x".into()).await, Err(Error::Invalid(_))));
     }
     assert!(matches!(
@@ -43,33 +43,35 @@ async fn odd_names_work_and_bad_input_is_refused() {
         assert_eq!(retrying!(store.append(&key, u64::MAX, "x".into())), Ok(3));
     }
     for message in [&b""[..], b"\x02", b"\x01\xff", b"\x01\x08\x63"] {
-        assert!(String::from_utf8_lossy(&store.answer(message.into()).await).contains("not understood"));
+        assert!(
+            String::from_utf8_lossy(&store.handle_request(message.into()).await).contains("not understood")
+        );
     }
     assert_eq!(retrying!(store.scopes()).unwrap(), [".", "..", &long]);
 }
 
 #[tokio::test]
-async fn futures_are_small_and_can_be_sent() {
+async fn futures_are_small_and_implement_send() {
     fn check(future: impl Future + Send) {
         assert!(size_of_val(&future) <= 1024, "{}", size_of_val(&future));
     }
     let (farm, key) = (Farm::plan(1).without_loops().await, blob("a"));
     let store = farm.store(1);
     check(store.run());
-    check(store.answer(Bytes::new()));
-    check(store.secure(&key));
+    check(store.handle_request(Bytes::new()));
+    check(store.replicate_longest_copy(&key));
     check(store.read(&key, 0, 1));
     check(store.scopes());
-    check(store.delete("a"));
+    check(store.delete_scope("a"));
     check(store.search("a", 1));
-    check(store.found());
-    check(store.hand_over(&[1]));
+    check(store.initialize());
+    check(store.replicate_to_majority_of(&[1]));
 }
 
 #[tokio::test]
-async fn a_frozen_node_holds_nothing_up() {
+async fn a_frozen_node_does_not_block_appends_or_reads() {
     let mut farm = Farm::plan(3);
-    farm.pace.call = Duration::from_secs(3600);
+    farm.pace.call_timeout = Duration::from_secs(3600);
     let farm = farm.running().await;
     farm.world().frozen.insert(1);
     let (key, bytes) = (blob("a"), noise(1, 2_500_000));
@@ -93,20 +95,20 @@ async fn blobs_are_refused_before_journals_and_deleting_makes_room() {
     assert!(matches!(refusal, Err(Error::Full(why)) if why.contains("sessions.bytes_max")));
     farm.put(1, &journal("b"), 0, &more).await;
     assert!(matches!(retrying!(store.append(&journal("b"), 6000, more.clone())), Err(Error::Full(_))));
-    assert_eq!(retrying!(store.secure(&blob("a"))), Ok(79_000));
-    retrying!(store.delete("a")).unwrap();
+    assert_eq!(retrying!(store.replicate_longest_copy(&blob("a"))), Ok(79_000));
+    retrying!(store.delete_scope("a")).unwrap();
     farm.put(1, &blob("b"), 0, &more).await;
 }
 
 #[tokio::test]
-async fn many_streams_come_in_pages_and_cost_nothing_at_rest() {
+async fn many_streams_are_listed_in_pages_and_cause_no_extra_calls_when_idle() {
     let count = if is_long() { 2500 } else { 1010 };
     let mut farm = Farm::plan(1).in_memory().without_loops().await;
     let keys = (0..count).flat_map(|number| [blob(&format!("s{number}")), Key::new("big", number, "pack")]);
     let shared = &farm;
     let put = |key| async move { assert_eq!(shared.put(1, &key, 0, "x").await, 1) };
     stream::iter(keys).for_each_concurrent(32, put).await;
-    farm.pace.round = Duration::from_millis(200);
+    farm.pace.round_interval = Duration::from_millis(200);
     farm.world().voters = vec![vec![1, 2]];
     farm.start(2);
     farm.whole().await;
@@ -121,9 +123,9 @@ async fn many_streams_come_in_pages_and_cost_nothing_at_rest() {
 
 /// Prints the append times; they are not asserted.
 #[tokio::test]
-async fn twenty_writers_and_a_large_blob_at_the_real_pace() {
+async fn twenty_writers_and_a_large_blob_with_default_timing() {
     let mut farm = Farm::plan(3);
-    farm.pace = Pace::default();
+    farm.pace = Timing::default();
     let farm = &farm.running().await;
     let (lines, mebibytes) = if is_long() { (200, 256) } else { (3, 2) };
     let write = |number: u64| async move {

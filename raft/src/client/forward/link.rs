@@ -1,6 +1,9 @@
-//! The task that forwards requests to one peer, the presumed leader. A request is a proposal, or a read, which asks for the log index
-//! that this node must reach to be up to date. The task opens a gRPC stream, packs waiting requests into messages (frames), and matches
-//! the answers to the requests by id.
+//! The task that forwards requests to the peer that this node believes to be the Raft leader. There are two kinds of request. A
+//! *proposal* asks the leader to commit a log entry. A *read* asks the leader for a log index; this node is up to date once it
+//! has applied the log up to that index.
+//!
+//! The task opens a gRPC stream, packs waiting requests into messages called *frames*, and matches the answers to the requests by
+//! id.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,31 +19,31 @@ use tonic::Streaming;
 use super::{ForwardResult, QueuedRequest};
 use crate::network::client::Client;
 
-/// Maximum requests and bytes per frame. One sync of the leader's log covers about this much, and it is far below the size limit of a
-/// message.
-const FRAME_ITEMS_MAX: usize = 512;
+/// The maximum number of requests and of bytes in a frame. The leader writes about this much to its log with one disk sync. A
+/// full frame is far below the size limit of a gRPC message.
+const FRAME_REQUESTS_MAX: usize = 512;
 const FRAME_BYTES_MAX: usize = 2 << 20;
 
-/// Frames buffered for the network.
+/// How many frames can wait to be sent.
 const FRAMES_BUFFERED: usize = 4;
 
 /// Opening a stream includes connecting and handshakes; a leader that takes longer counts as unavailable.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Pause after a stream could not be opened, so that a dead peer is not dialled in a loop.
-const OPEN_PAUSE: Duration = Duration::from_millis(50);
+/// The delay after a stream could not be opened, so that a dead peer is not dialled in a busy loop.
+const REOPEN_DELAY: Duration = Duration::from_millis(50);
 
-/// Tells the failure detector that the stream to `node` broke or cannot be reopened.
+/// Reports that the stream to `node` broke or cannot be reopened. The reports go to the failure detector, the task that checks
+/// whether the leader has failed.
 pub(super) struct StreamLossNotifier {
     pub(super) node: NodeId,
-    /// The failure detector's channel.
-    pub(super) to: mpsc::Sender<NodeId>,
+    pub(super) failure_detector: mpsc::Sender<NodeId>,
 }
 
 impl StreamLossNotifier {
-    /// Ignores a full channel, because the failure detector then has enough reports to act on.
+    /// Sends a report. If the channel is full, the report is dropped, because the failure detector already has enough to act on.
     fn notify(&self) {
-        self.to.try_send(self.node).ok();
+        self.failure_detector.try_send(self.node).ok();
     }
 }
 
@@ -52,8 +55,8 @@ pub(super) async fn run(
     notifier: StreamLossNotifier,
 ) {
     let mut batch = Vec::new();
-    // A failure to connect is reported only after an earlier success. Before that the address may be outdated: a leader that has moved
-    // can send heartbeats before this node learns its new address.
+    // A failure to connect is reported only if an earlier attempt succeeded. Until then, the failure might only mean that the
+    // address is outdated: a leader whose address has changed can send heartbeats before this node learns the new address.
     let mut was_connected = false;
     while fill_batch(&mut queue, &mut batch).await {
         match ForwardStream::open(&mut client, me).await {
@@ -66,23 +69,24 @@ pub(super) async fn run(
                 if was_connected {
                     notifier.notify();
                 }
-                for item in batch.drain(..) {
-                    send_answer(item.into_answer(), ForwardResult::NotSent(reason.clone()));
+                for request in batch.drain(..) {
+                    send_result(request.into_result_sender(), ForwardResult::NotSent(reason.clone()));
                 }
-                tokio::time::sleep(OPEN_PAUSE).await;
+                tokio::time::sleep(REOPEN_DELAY).await;
             }
         }
     }
 }
 
-/// If `batch` is empty, waits for a request and moves all queued requests into it. Returns false once the queue is closed.
+/// If `batch` is empty, waits for a request, and then moves queued requests into `batch`, up to the limit of a frame. Returns
+/// false if no request is left and the queue is closed.
 async fn fill_batch(queue: &mut mpsc::Receiver<QueuedRequest>, batch: &mut Vec<QueuedRequest>) -> bool {
-    !batch.is_empty() || queue.recv_many(batch, FRAME_ITEMS_MAX).await > 0
+    !batch.is_empty() || queue.recv_many(batch, FRAME_REQUESTS_MAX).await > 0
 }
 
-/// Ignores a closed channel, because that caller has stopped waiting.
-fn send_answer(waiter: oneshot::Sender<ForwardResult>, answer: ForwardResult) {
-    drop(waiter.send(answer));
+/// Sends a result to the caller that made the request. If the caller has stopped waiting, the result is dropped.
+fn send_result(waiter: oneshot::Sender<ForwardResult>, result: ForwardResult) {
+    drop(waiter.send(result));
 }
 
 struct ForwardStream {
@@ -108,16 +112,16 @@ impl ForwardStream {
         }
     }
 
-    /// Runs until the stream ends or the queue is closed. Requests that were sent but not answered by then have an unknown outcome.
-    /// Unsent requests remain in `batch`.
+    /// Runs until the stream ends or the queue is closed. Requests that were sent but not answered by then have an unknown
+    /// outcome. Unsent requests remain in `batch`.
     async fn run(mut self, queue: &mut mpsc::Receiver<QueuedRequest>, batch: &mut Vec<QueuedRequest>) {
         let reason = loop {
             tokio::select! {
                 permit = self.frames.clone().reserve_owned(), if !batch.is_empty() => match permit {
-                    Ok(permit) => drop(permit.send(self.frame(batch))),
+                    Ok(permit) => drop(permit.send(self.build_frame(batch))),
                     Err(_) => break "the stream to the leader was lost".to_string(),
                 },
-                taken = queue.recv_many(batch, FRAME_ITEMS_MAX), if batch.is_empty() => if taken == 0 {
+                received = queue.recv_many(batch, FRAME_REQUESTS_MAX), if batch.is_empty() => if received == 0 {
                     break "this node is stopping".to_string();
                 },
                 answers = self.answers.message() => match answers {
@@ -128,36 +132,37 @@ impl ForwardStream {
             }
         };
         for waiter in self.waiters.into_values().flatten() {
-            send_answer(waiter, ForwardResult::Unknown(reason.clone()));
+            send_result(waiter, ForwardResult::Unknown(reason.clone()));
         }
     }
 
-    /// Moves requests from `batch` into the next frame. All reads in a frame share one id, and so one confirmation by the leader.
-    fn frame(&mut self, batch: &mut Vec<QueuedRequest>) -> pb::ForwardRequest {
+    /// Moves requests from `batch` into a new frame. All reads in the frame share one id, so the leader answers them together.
+    fn build_frame(&mut self, batch: &mut Vec<QueuedRequest>) -> pb::ForwardRequest {
         let mut frame = pb::ForwardRequest { node_id: self.me.0, ..pb::ForwardRequest::default() };
         let mut bytes = 0;
-        let mut readers = Vec::new();
-        let first_excess = batch.iter().position(|item| {
-            if let QueuedRequest::Propose(entry, _) = item {
+        let mut read_waiters = Vec::new();
+        let first_over_limit = batch.iter().position(|request| {
+            if let QueuedRequest::Propose(entry, _) = request {
                 bytes += entry.len();
             }
             bytes > FRAME_BYTES_MAX
         });
-        // A single entry always fits, because the size limit of an entry is below that of a frame.
-        let count = first_excess.unwrap_or(batch.len()).max(1);
-        for item in batch.drain(..count) {
-            match item {
+        // Take at least one request. A single entry cannot overfill the frame, because the size limit of an entry is below that
+        // of a frame.
+        let count = first_over_limit.unwrap_or(batch.len()).max(1);
+        for request in batch.drain(..count) {
+            match request {
                 // The caller gave up before the request was sent, so skip it.
                 QueuedRequest::Propose(_, waiter) | QueuedRequest::Read(waiter) if waiter.is_closed() => {}
                 QueuedRequest::Propose(entry, waiter) => {
                     let id = self.register_waiters(vec![waiter]);
                     frame.entries.push(pb::ForwardedEntry { id, entry });
                 }
-                QueuedRequest::Read(waiter) => readers.push(waiter),
+                QueuedRequest::Read(waiter) => read_waiters.push(waiter),
             }
         }
-        if !readers.is_empty() {
-            let id = self.register_waiters(readers);
+        if !read_waiters.is_empty() {
+            let id = self.register_waiters(read_waiters);
             frame.reads.push(id);
         }
         frame
@@ -175,7 +180,7 @@ impl ForwardStream {
             return tracing::warn!(id = outcome.id, "an answer without a matching request");
         };
         for waiter in waiters {
-            send_answer(waiter, result_from_pb(outcome.outcome.clone()));
+            send_result(waiter, result_from_pb(outcome.outcome.clone()));
         }
     }
 }
@@ -183,15 +188,17 @@ impl ForwardStream {
 fn result_from_pb(outcome: Option<Outcome>) -> ForwardResult {
     match outcome {
         Some(Outcome::Applied(pb::ForwardApplied { index, term })) => ForwardResult::Applied { index, term },
-        Some(Outcome::Read(pb::ForwardRead { index, member })) => ForwardResult::Read { index, member },
+        Some(Outcome::Read(pb::ForwardRead { index, member })) => {
+            ForwardResult::ReadConfirmed { index, is_member: member }
+        }
         Some(Outcome::NotLeader(pb::ForwardNotLeader { leader })) => {
             ForwardResult::NotLeader { leader: leader.map(NodeId) }
         }
         Some(Outcome::Unknown(reason)) => ForwardResult::Unknown(reason),
         Some(Outcome::Refused(reason)) => ForwardResult::Refused(reason),
         Some(Outcome::Unavailable(reason)) => ForwardResult::Unavailable(reason),
-        None => {
-            ForwardResult::Unknown("the leader runs a newer version, its answer is not understood".into())
-        }
+        None => ForwardResult::Unknown(
+            "the leader runs a newer version, and this node does not understand its answer".into(),
+        ),
     }
 }

@@ -1,8 +1,8 @@
-//! Forwards proposals and reads from a follower or learner to the leader. There is one open stream per peer. Each message on it (a frame)
-//! carries many requests, and answers are matched to requests by id.
+//! Forwards Raft proposals and read requests from a follower or learner to the leader. There is one open stream per peer. Each
+//! message on a stream (a *frame*) carries many requests, and results are matched to requests by id.
 //!
-//! A request that was never sent may be retried elsewhere. One that was sent and not answered has an unknown outcome: the entry may be
-//! in the leader's log.
+//! A request that was never sent can safely be retried on another node. If a proposal was sent and no result came back, its
+//! outcome is unknown: the entry might be in the leader's log.
 
 mod link;
 pub(crate) mod serve;
@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 use crate::network::client::Network;
 use crate::types::Member;
 
-/// Requests waiting to be put into a frame, per peer. A full queue makes callers wait.
+/// The most requests that can wait to be sent to one peer. When the queue is full, callers wait.
 const QUEUE_MAX: usize = 4096;
 
 /// The outcome of a forwarded request.
@@ -27,18 +27,18 @@ const QUEUE_MAX: usize = 4096;
 pub(crate) enum ForwardResult {
     /// The entry is committed, and the leader has applied it.
     Applied { index: u64, term: u64 },
-    /// A node that has applied `index` has seen everything committed before the request. `member` is false if the asking node is no
-    /// longer in the cluster.
-    Read { index: u64, member: bool },
-    /// The peer does not lead; nothing was written.
+    /// The leader has confirmed the read. Once the requesting node has applied the log up to `index`, it has everything that was
+    /// committed before the request. `is_member` is false if the requesting node is no longer in the cluster.
+    ReadConfirmed { index: u64, is_member: bool },
+    /// The peer is not the leader; nothing was written.
     NotLeader { leader: Option<NodeId> },
     /// The request was never sent.
     NotSent(String),
     /// The request was sent, and its outcome is unknown.
     Unknown(String),
-    /// Nothing was written, and another try will not help.
+    /// Nothing was written, and retrying will not help.
     Refused(String),
-    /// The read was not confirmed.
+    /// The peer could not confirm that it is still the leader, so the read failed.
     Unavailable(String),
 }
 
@@ -51,14 +51,14 @@ enum QueuedRequest {
 
 impl QueuedRequest {
     /// The channel for the request's result.
-    fn into_answer(self) -> oneshot::Sender<ForwardResult> {
+    fn into_result_sender(self) -> oneshot::Sender<ForwardResult> {
         match self {
-            Self::Propose(_, answer) | Self::Read(answer) => answer,
+            Self::Propose(_, sender) | Self::Read(sender) => sender,
         }
     }
 }
 
-/// The task that serves the stream to one peer, and its queue.
+/// The connection to one peer: the task that owns the stream, and the queue of requests for that task.
 struct Link {
     address: String,
     queue: mpsc::Sender<QueuedRequest>,
@@ -75,7 +75,7 @@ impl Drop for Link {
 pub(crate) struct Forwarder {
     network: Network,
     me: NodeId,
-    /// When a stream breaks, the peer's id is sent here, to the failure detector.
+    /// When a stream breaks, the peer's id is sent on this channel. The receiver is the task that detects a failed leader.
     broken_streams: mpsc::Sender<NodeId>,
     links: Mutex<BTreeMap<NodeId, Link>>,
 }
@@ -89,13 +89,14 @@ impl Forwarder {
         &self.network
     }
 
-    fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
+    fn lock_links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the queue of the stream to `node`. Starts a new stream task unless one is running for the address in `member`.
-    fn queue(&self, node: NodeId, member: &Member) -> mpsc::Sender<QueuedRequest> {
-        let mut links = self.links();
+    /// Returns the request queue for `node`. `member` is that node's entry in the Raft membership, and holds its address. Starts
+    /// a new stream task unless one is already running for that address.
+    fn queue_for(&self, node: NodeId, member: &Member) -> mpsc::Sender<QueuedRequest> {
+        let mut links = self.lock_links();
         if let Some(link) = links.get(&node)
             && link.address == member.raft_address
             && !link.queue.is_closed()
@@ -104,9 +105,10 @@ impl Forwarder {
         }
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
         let client = self.network.client(node.0, &member.raft_address);
-        let notifier = link::StreamLossNotifier { node, to: self.broken_streams.clone() };
+        let notifier = link::StreamLossNotifier { node, failure_detector: self.broken_streams.clone() };
         let task = tokio::spawn(link::run(client, self.me, requests, notifier)).abort_handle();
-        // A peer that moved is dialled at its new address; requests on the old stream have an unknown outcome.
+        // If the peer's address has changed, this drops the old link. The outcome of the requests on the old stream is then
+        // unknown.
         links.insert(node, Link { address: member.raft_address.clone(), queue: queue.clone(), task });
         queue
     }
@@ -118,21 +120,21 @@ impl Forwarder {
         member: &Member,
         make_request: impl FnOnce(oneshot::Sender<ForwardResult>) -> QueuedRequest,
     ) -> ForwardResult {
-        let queue = self.queue(node, member);
-        let (sender, answer) = oneshot::channel();
+        let queue = self.queue_for(node, member);
+        let (sender, receiver) = oneshot::channel();
         if queue.send(make_request(sender)).await.is_err() {
             return ForwardResult::NotSent("the stream to the leader was closed".into());
         }
-        answer.await.unwrap_or_else(|_| ForwardResult::Unknown("the stream to the leader ended".into()))
+        receiver.await.unwrap_or_else(|_| ForwardResult::Unknown("the stream to the leader ended".into()))
     }
 
-    /// Asks `node` to write an encoded entry.
+    /// Asks `node` to append an encoded entry to the Raft log.
     pub(crate) async fn propose(&self, node: NodeId, member: &Member, entry: Bytes) -> ForwardResult {
-        self.send_request(node, member, |answer| QueuedRequest::Propose(entry, answer)).await
+        self.send_request(node, member, |sender| QueuedRequest::Propose(entry, sender)).await
     }
 
-    /// Asks `node` to confirm that it leads.
-    pub(crate) async fn read(&self, node: NodeId, member: &Member) -> ForwardResult {
+    /// Asks `node` to confirm that it is the leader, and to return the log index that a linearizable read must wait for.
+    pub(crate) async fn read_index(&self, node: NodeId, member: &Member) -> ForwardResult {
         self.send_request(node, member, QueuedRequest::Read).await
     }
 }

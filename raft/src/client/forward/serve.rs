@@ -1,8 +1,11 @@
 //! The leader's end of a stream over which another node forwards proposals and reads.
 //!
-//! Every entry names an actor: the user, host or node on whose behalf it is made. A node may forward entries for itself, for hosts and
-//! users, and for another node whose address has changed. Whether the actor exists and is authorized is checked later, when
-//! the entry is applied. Entries of `Actor::System` come only from the leader's own background tasks, so they are refused here.
+//! Every proposed log entry has an actor: the user, host or node on whose behalf it is made. A node is allowed to forward entries
+//! whose actor is that node itself, any host or any user. On behalf of another node, it can forward only a change of address,
+//! because a node whose address has changed announces that through its peers. Whether the actor exists and is authorized is
+//! checked later, when the entry is applied.
+//!
+//! Entries of `Actor::System` come only from the leader's own background tasks, so they are refused here.
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -16,36 +19,38 @@ use tonic::{Status, Streaming};
 
 use crate::client::core::Core;
 use crate::client::handle::ENTRY_BYTES_MAX;
-use crate::client::propose::stamp;
+use crate::client::propose::set_entry_timestamp;
 use crate::error::{ProposeError, ReadError};
 use crate::record::{decode_entry, encode_entry};
 use crate::types::Command;
 
-/// Maximum unanswered requests per stream: enough for all proposals that one node may have waiting, plus its reads. At the limit, the
-/// leader stops reading from the stream.
+/// Maximum unanswered requests per stream: enough for all the proposals that one node can have in flight, plus its reads. At the
+/// limit, the leader stops reading from the stream.
 const IN_FLIGHT_MAX: usize = 8192;
 
-/// Maximum answers per response message.
-const ANSWERS_MAX: usize = 1024;
+/// One response message carries the outcomes of at most this many requests.
+const OUTCOMES_PER_RESPONSE_MAX: usize = 1024;
 
-/// Response messages buffered for the network.
-pub(crate) const ANSWERS_BUFFERED: usize = 16;
+/// Maximum response messages that wait to be sent.
+pub(crate) const RESPONSES_BUFFERED_MAX: usize = 16;
 
-/// The node that opened a connection to the raft port, according to its certificate. The TLS layer stores it in the request's extensions.
+/// The node that opened a connection to the raft port, according to its certificate. The TLS layer stores it in the request's
+/// extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Caller(pub NodeId);
 
-type Answers = mpsc::Sender<Result<pb::ForwardResponse, Status>>;
+type ResponseSender = mpsc::Sender<Result<pb::ForwardResponse, Status>>;
 /// The requests that have been started and are not answered yet.
 type Pending = FuturesUnordered<BoxFuture<'static, pb::ForwardOutcome>>;
 
-/// Serves one stream until the peer ends it. Entries that are in flight at that time stay in the log, and their answers are dropped.
-/// `caller` is `None` on a port without certificates; the node id in each request message (frame) is then trusted.
+/// Serves one stream until the peer ends it. Entries that are in flight at that time stay in the log, and their outcomes are not
+/// sent. `caller` is `None` on a port without certificates; the node id in each frame (a message with several requests) is then
+/// trusted.
 pub(crate) async fn run(
     core: Core,
     caller: Option<Caller>,
     mut frames: Streaming<pb::ForwardRequest>,
-    answers: Answers,
+    responses: ResponseSender,
 ) {
     let mut pending = Pending::new();
     loop {
@@ -60,12 +65,12 @@ pub(crate) async fn run(
             },
             Some(first) = pending.next() => {
                 let mut outcomes = vec![first];
-                while outcomes.len() < ANSWERS_MAX
-                    && let Some(Some(more)) = pending.next().now_or_never()
+                while outcomes.len() < OUTCOMES_PER_RESPONSE_MAX
+                    && let Some(Some(outcome)) = pending.next().now_or_never()
                 {
-                    outcomes.push(more);
+                    outcomes.push(outcome);
                 }
-                if answers.send(Ok(pb::ForwardResponse { outcomes })).await.is_err() {
+                if responses.send(Ok(pb::ForwardResponse { outcomes })).await.is_err() {
                     return;
                 }
             }
@@ -76,17 +81,17 @@ pub(crate) async fn run(
 fn start_requests(core: &Core, from: NodeId, frame: pb::ForwardRequest, pending: &Pending) {
     for pb::ForwardedEntry { id, entry } in frame.entries {
         let core = core.clone();
-        let outcome = async move { Some(write(&core, from, entry).await) };
+        let outcome = async move { Some(serve_proposal(&core, from, entry).await) };
         pending.push(async move { pb::ForwardOutcome { id, outcome: outcome.await } }.boxed());
     }
     for id in frame.reads {
         let core = core.clone();
-        let outcome = async move { Some(read(&core, from).await) };
+        let outcome = async move { Some(serve_read(&core, from).await) };
         pending.push(async move { pb::ForwardOutcome { id, outcome: outcome.await } }.boxed());
     }
 }
 
-async fn write(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Outcome {
+async fn serve_proposal(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Outcome {
     let command = match validate_and_stamp(core, from, bytes) {
         Ok(command) => command,
         Err(reason) => return Outcome::Refused(reason),
@@ -96,14 +101,14 @@ async fn write(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Outcome {
             index: written.id.index(),
             term: written.id.committed_leader_id().term,
         }),
-        Err(ProposeError::NotLeader { leader }) => not_leader(leader),
-        // Any other error, such as a shutdown, may have come after the entry was written.
+        Err(ProposeError::NotLeader { leader }) => not_leader_outcome(leader),
+        // Any other error, such as a shutdown, might have occurred after the entry was written.
         Err(error) => Outcome::Unknown(error.to_string()),
     }
 }
 
-/// Checks a forwarded entry and gives it the leader's time. An entry that this node cannot decode must not enter the log, because a node
-/// stops when it has to apply an unknown command (rule P22 in docs/protocol.md).
+/// Checks a forwarded entry and sets its timestamp from the leader's clock. An entry that this node cannot decode must not enter
+/// the log, because a node stops when it has to apply an unknown command (rule P22 in docs/protocol.md).
 fn validate_and_stamp(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<Command, String> {
     if bytes.len() > ENTRY_BYTES_MAX {
         return Err(format!("the command has {} bytes, at most {ENTRY_BYTES_MAX} are allowed", bytes.len()));
@@ -112,10 +117,10 @@ fn validate_and_stamp(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<
         format!("the leader cannot read the command: {error}; upgrade every node before using it")
     })?;
     check_sender(from, &entry)?;
-    // Only the leader's time may enter the state (rule P4).
+    // Every time in the replicated state must come from the leader's clock (rule P4).
     let bytes = match core.clock_time() {
         Some(now) => {
-            stamp(&mut entry, Some(now));
+            set_entry_timestamp(&mut entry, Some(now));
             encode_entry(&entry)
         }
         None => bytes,
@@ -123,13 +128,15 @@ fn validate_and_stamp(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<
     Ok(Command { bytes, decoded: Some(std::sync::Arc::new(entry)) })
 }
 
-/// Whether node `from` may forward this entry.
+/// Fails unless node `from` is allowed to forward this entry. An entry with `term` set is term-bound: it is valid only in that
+/// Raft term, and is never forwarded.
 fn check_sender(from: NodeId, entry: &Entry) -> Result<(), String> {
     if entry.term.is_some() {
         return Err("an entry that names a term can only be proposed by the leader of that term".into());
     }
     let is_allowed = match (&entry.command, &entry.actor) {
-        // Nodes forward the reports of hosts in batches. A batch has no effect of its own, so only the actors of its parts are checked.
+        // Nodes forward the reports of hosts in batches. A batch has no effect of its own, so only the actors of its parts are
+        // checked.
         (model::Command::Batch(parts), _) => {
             return parts.iter().try_for_each(|part| check_sender(from, part));
         }
@@ -143,21 +150,23 @@ fn check_sender(from: NodeId, entry: &Entry) -> Result<(), String> {
     Err(format!("node {from} may not act for {}, but forwarded {}", entry.actor, entry.command.name()))
 }
 
-/// Answers a forwarded read with the log index that node `from` must have applied before it reads its own state.
-async fn read(core: &Core, from: NodeId) -> Outcome {
-    let confirmed = async {
+/// Answers a forwarded read with the log index that node `from` must have applied before it reads its local copy of the state.
+/// The answer also tells `from` whether it is still a member of the cluster.
+async fn serve_read(core: &Core, from: NodeId) -> Outcome {
+    let read_result = async {
         let index = core.read_index().await?;
-        // Membership is checked after the quorum has confirmed this leader, because a deposed leader's membership may be outdated.
+        // `read_index` has checked with a quorum that this node still leads. Only then is the membership of `from` looked up,
+        // because a deposed leader's list of members might be outdated.
         Ok::<_, ReadError>(pb::ForwardRead { index, member: core.is_member(from.0).await? })
     };
-    match confirmed.await {
+    match read_result.await {
         Ok(read) => Outcome::Read(read),
-        Err(ReadError::NotLeader { leader }) => not_leader(leader),
+        Err(ReadError::NotLeader { leader }) => not_leader_outcome(leader),
         Err(error) => Outcome::Unavailable(error.to_string()),
     }
 }
 
-fn not_leader(leader: Option<NodeId>) -> Outcome {
+fn not_leader_outcome(leader: Option<NodeId>) -> Outcome {
     Outcome::NotLeader(pb::ForwardNotLeader { leader: leader.map(|leader| leader.0) })
 }
 
@@ -167,16 +176,16 @@ mod tests {
     use model::command::{NodeNote, NoteNode, Report, SetMaintenance, SetNodeAddress};
 
     use super::*;
-    use crate::tests::three_nodes::{entry, project};
+    use crate::tests::three_nodes::{create_project_entry, entry};
 
     const FROM: NodeId = NodeId(2);
 
-    fn node_note(node: u64) -> Entry {
-        let note = NoteNode { node: NodeId(node), what: NodeNote::Quarantined, text: String::new() };
+    fn entry_about_node(node: u64) -> Entry {
+        let note = NoteNode { node: NodeId(node), kind: NodeNote::Quarantined, text: String::new() };
         entry(Actor::Node(NodeId(node)), Command::NoteNode(note))
     }
 
-    fn report() -> Entry {
+    fn host_report() -> Entry {
         let host: model::HostId = "0123456789".parse().unwrap();
         let (host_epoch, observations) = (model::Epoch { incarnation: 1, index: 1 }, Vec::new());
         entry(Actor::Host(host), Command::Report(Report { host, host_epoch, connection: 1, observations }))
@@ -187,24 +196,30 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_forward_for_itself_hosts_users_and_a_node_that_moved() {
+    fn a_node_can_forward_entries_of_itself_hosts_and_users_and_address_changes_of_other_nodes() {
         let (addresses, version) = (model::NodeAddresses::default(), String::new());
-        let moved = SetNodeAddress { node: NodeId(3), addresses, version, max_version: 1 };
-        let moved = entry(Actor::Node(NodeId(3)), Command::SetNodeAddress(moved));
-        for allowed in [node_note(2), moved, report(), project(1), batch(vec![report(), project(1)])] {
+        let address_change = SetNodeAddress { node: NodeId(3), addresses, version, max_version: 1 };
+        let address_change = entry(Actor::Node(NodeId(3)), Command::SetNodeAddress(address_change));
+        for allowed in [
+            entry_about_node(2),
+            address_change,
+            host_report(),
+            create_project_entry(1),
+            batch(vec![host_report(), create_project_entry(1)]),
+        ] {
             assert_eq!(check_sender(FROM, &allowed), Ok(()), "{allowed:?}");
         }
     }
 
     #[test]
-    fn a_node_may_not_forward_system_entries_term_bound_entries_or_notes_of_other_nodes() {
+    fn a_node_cannot_forward_system_entries_term_bound_entries_or_entries_of_other_nodes() {
         let system_entry = entry(Actor::System, Command::SetMaintenance(SetMaintenance { for_ms: 0 }));
-        let term_bound = Entry { term: Some(1), ..project(1) };
-        for refused in [system_entry, node_note(3), term_bound] {
+        let term_bound = Entry { term: Some(1), ..create_project_entry(1) };
+        for refused in [system_entry, entry_about_node(3), term_bound] {
             assert!(check_sender(FROM, &refused).is_err(), "{refused:?}");
             assert!(
-                check_sender(FROM, &batch(vec![report(), refused.clone()])).is_err(),
-                "{refused:?} among others"
+                check_sender(FROM, &batch(vec![host_report(), refused.clone()])).is_err(),
+                "a batch that contains {refused:?} must be refused"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! Sample data for the round-trip test: a notification channel with every field set to an arbitrary value.
+//! Sample data for the test that encodes and decodes every kind of row of the replicated state. This file provides a notification
+//! channel, which describes how one user is notified. Every field is set to an arbitrary value.
 
 use stratavore_model::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
@@ -6,17 +7,17 @@ use stratavore_model::channel::{
 };
 use stratavore_model::{Millis, Row, SecretBytes};
 
-pub(super) fn row() -> Row {
+pub(super) fn sample_row() -> Row {
     let secret = |text: &str| SecretBytes::new(text.into());
-    let cursor = |reminded| Cursor { event: super::EVENT, reminded: Millis(reminded) };
-    let failure = |why: &str| Some(Failure { why: why.into(), since: Millis(4) });
+    let cursor = |time_ms| Cursor { event: super::EVENT, reminded: Millis(time_ms) };
+    let failure = |reason: &str| Some(Failure { why: reason.into(), since: Millis(4) });
     Row::from(ChannelRecord {
-        id: "c".into(),
+        id: "channel-id".into(),
         owner: "u".parse().unwrap(),
         name: "mail".into(),
         destination: Destination {
             service: Service::Email,
-            shown: "shown".into(),
+            shown: "description of the destination".into(),
             secret_url: secret("url"),
             secret_token: secret("token"),
             to: "to".into(),
@@ -42,9 +43,9 @@ pub(super) fn row() -> Row {
             sending: Some(cursor(9)),
             delivered: 10,
             delivered_at: Some(Millis(11)),
-            failure: failure("out"),
-            last_answer_id: "h".into(),
-            answers_failure: failure("in"),
+            failure: failure("cannot send"),
+            last_answer_id: "answer-id".into(),
+            answers_failure: failure("cannot receive answers"),
         },
     })
 }

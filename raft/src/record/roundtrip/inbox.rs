@@ -1,16 +1,16 @@
-//! Sample data for the round-trip test: a question that an agent program has asked a person, and a policy that answers such questions
-//! automatically. Every field is set to an arbitrary value.
+//! Sample data for the test that encodes and decodes rows: a question that a coding agent has asked a person, and a policy that
+//! answers such questions automatically. Every field is set to an arbitrary value.
 
 use stratavore_model::inbox::{Answer, Closed, PolicyRecord, QuestionContent, QuestionRecord};
 use stratavore_model::{Actor, Epoch, HostId, Millis, Row};
 
-pub(super) fn rows() -> [Row; 2] {
+pub(super) fn sample_rows() -> [Row; 2] {
     let person = Actor::User("u".parse().unwrap());
     let question = QuestionRecord {
         id: "q".into(),
         session: uuid::Uuid::max(),
         session_name: "n".parse().unwrap(),
-        runner: super::runner(),
+        runner: super::runner_id(),
         epoch: Epoch { incarnation: 1, index: 2 },
         host: HostId::from_random([1; 10]),
         project: "p".parse().unwrap(),

@@ -1,5 +1,6 @@
-//! Sample data for the test that encodes rows to protobuf and decodes them again: a user with roles, and a schedule created by that
-//! user. A schedule launches runners at set times. The values are arbitrary.
+//! Sample rows of the replicated state, for the test that encodes rows to protobuf and decodes them again: a user with roles, and
+//! a schedule created by that user. A schedule launches *runners* (commands that the cluster runs) at set times. The values are
+//! arbitrary.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ pub(super) fn rows() -> [Row; 2] {
         created_at: Millis(1),
         removed: true,
         roles: Some(Arc::new(roles)),
+        // How many times the user has lost permissions.
         demotions: 2,
     };
     let schedule = model::schedule::ScheduleRecord {
@@ -21,13 +23,14 @@ pub(super) fn rows() -> [Row; 2] {
         project: "p".parse().unwrap(),
         count: 2,
         name: Some("n".parse().unwrap()),
-        spec: super::spec(),
+        spec: super::runner_spec(),
         no_queue: true,
         created_by: Actor::User(user.name.clone()),
         cron: "0 3 * * *".into(),
         time_zone: "UTC".into(),
         next_at: Some(Millis(3)),
-        runners: vec![super::runner()],
+        runners: vec![super::runner_id()],
+        // The reason why the schedule's last launch was skipped.
         skipped: "why".into(),
     };
     [Row::User(user), schedule.into()]

@@ -1,4 +1,7 @@
-//! Sample placement constraints for the round-trip tests, and a test of the commands that set a host's taints and resources.
+//! Round-trip tests check that a Raft log entry is unchanged after it is encoded and decoded. This file covers *placement*, the
+//! choice of a host for a workload. It has sample constraints on that choice, and a test of the commands that set a host's
+//! taints and resources. A *taint* is a tag on a host that keeps away all workloads that do not list the tag in their
+//! `tolerations`.
 
 use std::sync::Arc;
 
@@ -6,28 +9,31 @@ use stratavore_model::Command;
 use stratavore_model::command::{SetResources, TaintHost};
 use stratavore_model::constraints::{Constraints, Group};
 
-use super::{decode_entry, encode_entry, entry};
+use super::{decode_entry, encode_entry, entry_for_command};
 
-pub(super) fn constraints() -> Arc<Constraints> {
-    let conditions = |texts: &str| texts.split(' ').map(|text| text.parse().unwrap()).collect();
+/// Returns sample constraints for the round-trip tests in other files. Every field is set, so those tests fail if the encoding
+/// drops a field. The values are arbitrary.
+pub(super) fn sample_constraints() -> Arc<Constraints> {
+    let parse_conditions = |list: &str| list.split(' ').map(|text| text.parse().unwrap()).collect();
     Arc::new(Constraints {
         group: Some(Group::named("p/shards".into())),
         spread: "zone".into(),
         resources: [("gpu".into(), 2)].into(),
         shared: [("licence".into(), 1)].into(),
         tolerations: vec!["gpu".into()],
-        require: conditions("ssd program:claude>=2.1"),
-        forbid: conditions("group:p/shards zone="),
-        prefer: conditions("host:a program:git"),
-        avoid: conditions("feature:isolation:user"),
+        require: parse_conditions("ssd program:claude>=2.1"),
+        forbid: parse_conditions("group:p/shards zone="),
+        prefer: parse_conditions("host:a program:git"),
+        avoid: parse_conditions("feature:isolation:user"),
     })
 }
 
 #[test]
 fn taint_and_resource_commands_round_trip() {
     let taint = TaintHost { host: "h".into(), add: vec!["a".into()], remove: vec!["b".into()] };
-    let set = SetResources { host: "h".into(), amounts: [("gpu".into(), 0), ("tpu".into(), 9)].into() };
-    for entry in [Command::TaintHost(taint), Command::SetResources(set)].map(entry) {
+    let set_resources =
+        SetResources { host: "h".into(), amounts: [("gpu".into(), 0), ("tpu".into(), 9)].into() };
+    for entry in [Command::TaintHost(taint), Command::SetResources(set_resources)].map(entry_for_command) {
         assert_eq!(decode_entry(encode_entry(&entry)).unwrap(), entry);
     }
 }

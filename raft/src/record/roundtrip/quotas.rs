@@ -1,10 +1,10 @@
-//! Sample data for the round-trip tests: a project, its quotas, and the settings from its `.stratavore.yaml` file. The field
-//! values are arbitrary.
+//! Sample values for the tests that encode a record and decode it again: a project, its quotas, and the settings from its
+//! `.stratavore.yaml` file. The field values are arbitrary.
 
 use stratavore_model::command::{CreateProject, SetResourceQuotas};
 use stratavore_model::{Command, Millis, ProjectFile, ProjectRecord, Quotas, Row};
 
-pub(super) fn file() -> Box<ProjectFile> {
+pub(super) fn project_file() -> Box<ProjectFile> {
     Box::new(ProjectFile {
         quotas: Quotas { runners: 1, cpu_milli: 2, memory_bytes: 3 },
         tokens_per_day: 4,
@@ -26,7 +26,7 @@ pub(super) fn create_project() -> Command {
     })
 }
 
-pub(super) fn set() -> Command {
+pub(super) fn set_resource_quotas() -> Command {
     Command::SetResourceQuotas(SetResourceQuotas {
         project: Some("p".parse().unwrap()),
         runners: None,
@@ -36,7 +36,7 @@ pub(super) fn set() -> Command {
     })
 }
 
-pub(super) fn project() -> Row {
+pub(super) fn project_row() -> Row {
     Row::from(ProjectRecord {
         name: "p".parse().unwrap(),
         path: "/p".into(),
@@ -51,6 +51,6 @@ pub(super) fn project() -> Row {
         max_cpu_milli: 6,
         max_memory_bytes: 7,
         time_zone: "z".into(),
-        file: Some(file()),
+        file: Some(project_file()),
     })
 }

@@ -1,36 +1,39 @@
-//! Sample rows of runners for the round-trip tests. The values are arbitrary.
+//! Sample runner rows for the tests that encode a value and decode it again. A *runner* is a command that the cluster runs on a
+//! host, and its *row* is its record in the replicated state. The field values are arbitrary.
 
 use std::sync::Arc;
 
 use stratavore_model::{self as model, Actor, Millis};
 use uuid::Uuid;
 
-use super::{EPOCH, exit, host, runner, spec};
+use super::{EPOCH, host_id, runner_id, runner_spec, sample_exit};
 
-fn last_start() -> model::LastStart {
-    model::LastStart { epoch: EPOCH, host: host(), exit: Arc::new(exit()) }
+/// A sample record of one past run of a runner: where it ran and how it ended.
+fn past_run() -> model::LastStart {
+    model::LastStart { epoch: EPOCH, host: host_id(), exit: Arc::new(sample_exit()) }
 }
 
 /// A row with every optional field set.
 pub(super) fn full_row() -> model::RunnerRecord {
     model::RunnerRecord {
-        id: runner(),
+        id: runner_id(),
         name: "n".parse().unwrap(),
         project: "p".parse().unwrap(),
-        spec: Arc::new(spec()),
+        spec: Arc::new(runner_spec()),
         state: model::RunnerState::Paused,
-        lost: Some(model::Lost::NotListed),
+        lost: Some(model::LostReason::NotListed),
         want: model::Want::Stop { force: false },
         restart_wanted: true,
         admitted: true,
         queued: model::QueuePlace { index: 1, ordinal: 2 },
         epoch: Some(EPOCH),
-        host: Some(host()),
-        pinned: Some(host()),
+        host: Some(host_id()),
+        pinned: Some(host_id()),
         rev: 3,
         pid: 4,
-        fence: model::Fence::Cgroup,
-        exit: Some(Arc::new(exit())),
+        // How the runner's processes are killed.
+        fence: model::KillMechanism::Cgroup,
+        exit: Some(Arc::new(sample_exit())),
         reason: "r".into(),
         created_at: Millis(5),
         started_at: Some(Millis(6)),
@@ -47,30 +50,36 @@ pub(super) fn full_row() -> model::RunnerRecord {
             attempts: 13,
             not_before: Millis(14),
             placed_at: Millis(15),
-            last: Some(last_start()),
+            last: Some(past_run()),
             involuntary_restarts: 17,
         }),
+        // `launched_in` and `killed_in` are *incarnations* of the cluster. Each restore or forced recovery raises that number.
         launched_in: Some(16),
-        earlier: vec![last_start(), last_start()],
+        earlier: vec![past_run(), past_run()],
+        // Facts about the runner's current run. Most of them affect what happens when that run ends.
         marks: model::Marks {
+            // The runner was asked to stop in order to continue on another host.
             moves: true,
             killed_in: Some(18),
+            // The host has reported a reboot since the runner started. The report might come from a clone of the machine, while
+            // the original still runs the runner. So the cluster first waits for the runner's *hold*, the time that it may live
+            // without contact. `widened_ms` is the most by which cluster maintenance might have extended that hold.
             boot: Some(model::EarlierBoot { host_epoch: EPOCH, widened_ms: 19 }),
             deadline: Some(Millis(21)),
             overdue: true,
             share: model::quota::Share { cpu_milli: 22, memory_bytes: 23 },
             parked: Some(model::parking::Parked {
                 reason: model::parking::Reason::Budget,
-                room_for: Some(runner()),
+                room_for: Some(runner_id()),
                 request: model::spending::Cost { tokens: 22, micro_usd: 23 },
             }),
-            nominated: Some(host()),
+            nominated: Some(host_id()),
         },
     }
 }
 
-/// A row in which the fields added since the first version, and a few others, are unset.
-pub(super) fn plain_row() -> model::RunnerRecord {
+/// A row in which most optional fields are unset, including those that the first version of the storage format did not have.
+pub(super) fn sparse_row() -> model::RunnerRecord {
     model::RunnerRecord {
         want: model::Want::Run,
         lost: None,

@@ -1,22 +1,25 @@
-//! Sample sessions and secrets with arbitrary values, and a test that their commands survive encoding and decoding unchanged.
+//! Sample sessions and secrets, and a test that the Raft commands about them are unchanged after encoding and decoding. A
+//! *session* is one conversation of a coding agent. The field values are arbitrary, and their meaning does not matter here.
 
 use model::command::{
     AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePressure, NotePrograms,
     NoteSessions, OpenStore, Preempt, SessionNote, SetSecret,
 };
-use model::session::{Origin, Point, ResumePoint, Summary, Workspace};
+use model::session::{JournalPosition, Origin, ResumePoint, Summary, Workspace};
 use model::{Actor, Command, Millis, Row, SecretBytes, SecretRecord, SessionRecord, SessionSpec};
 use stratavore_model as model;
 use uuid::Uuid;
 
-use super::{EPOCH, decode_entry, encode_entry, entry, host, runner};
+use super::{EPOCH, decode_entry, encode_entry, entry_for_command, host_id, runner_id};
 
-const ID: Uuid = Uuid::from_u128(7);
-const POINT: Point = Point { epoch: 1, offset: 2 };
+const SESSION_ID: Uuid = Uuid::from_u128(7);
+/// A position in a session's stored records.
+const POINT: JournalPosition = JournalPosition { epoch: 1, offset: 2 };
 
-pub(super) fn spec() -> Box<SessionSpec> {
+/// The session settings that are part of the description of a runner (a program that the cluster runs).
+pub(super) fn session_spec() -> Box<SessionSpec> {
     Box::new(SessionSpec {
-        id: ID,
+        id: SESSION_ID,
         resumes: true,
         agent: "claude".into(),
         chat: true,
@@ -28,16 +31,16 @@ pub(super) fn spec() -> Box<SessionSpec> {
     })
 }
 
-fn row() -> SessionRecord {
+fn session_record() -> SessionRecord {
     SessionRecord {
-        id: ID,
+        id: SESSION_ID,
         name: "n".parse().unwrap(),
         project: "p".parse().unwrap(),
-        spec: super::spec().into(),
+        spec: super::runner_spec().into(),
         created_by: Actor::System,
-        runner: Some(runner()),
-        resume_point: Some(ResumePoint { epoch: EPOCH, host: host(), after: Some(POINT), at: Millis(1) }),
-        requested_host: Some(host()),
+        runner: Some(runner_id()),
+        resume_point: Some(ResumePoint { epoch: EPOCH, host: host_id(), after: Some(POINT), at: Millis(1) }),
+        requested_host: Some(host_id()),
         summary: Summary { turns: 3, left_out: vec!["a".into()], closed: true, ..Summary::default() },
         created_at: Millis(2),
         active_at: Millis(3),
@@ -46,17 +49,18 @@ fn row() -> SessionRecord {
     }
 }
 
-pub(super) fn rows() -> [Row; 2] {
+/// A session and a secret as rows, which are the records of the replicated state.
+pub(super) fn sample_rows() -> [Row; 2] {
     let secret_value = SecretBytes::new(vec![1]);
     [
-        row().into(),
+        session_record().into(),
         SecretRecord { holder: "h".into(), name: "N".into(), secret_value, set_at: Millis(5) }.into(),
     ]
 }
 
 #[test]
 fn every_session_command_round_trips() {
-    let notes = vec![SessionNote { session: ID, epoch: EPOCH, summary: row().summary }];
+    let notes = vec![SessionNote { session: SESSION_ID, epoch: EPOCH, summary: session_record().summary }];
     for command in [
         Command::SetSecret(SetSecret {
             project: None,
@@ -64,22 +68,25 @@ fn every_session_command_round_trips() {
             value: Some(SecretBytes::new(Vec::new())),
         }),
         Command::OpenStore(OpenStore {}),
-        Command::JoinSession(JoinSession { session: ID, epoch: EPOCH, after: Some(POINT) }),
-        Command::NoteSessions(NoteSessions { host: host(), notes }),
-        Command::NotePrograms(NotePrograms { host: host(), features: vec!["f".into()] }),
-        Command::MoveSession(MoveSession { session: ID, host: "h".into() }),
-        Command::Preempt(Preempt { runner: runner(), host: host(), victims: vec![runner()] }),
-        Command::NotePressure(NotePressure { host: host(), memory: true }),
-        Command::DeleteSession(DeleteSession { session: ID }),
-        Command::DropSessions(DropSessions { deleted: vec![ID], rested: vec![Uuid::max()] }),
-        Command::AdoptSession(Box::new(AdoptSession { session: row() })),
+        Command::JoinSession(JoinSession { session: SESSION_ID, epoch: EPOCH, after: Some(POINT) }),
+        Command::NoteSessions(NoteSessions { host: host_id(), notes }),
+        Command::NotePrograms(NotePrograms { host: host_id(), features: vec!["f".into()] }),
+        Command::MoveSession(MoveSession { session: SESSION_ID, host: "h".into() }),
+        Command::Preempt(Preempt { runner: runner_id(), host: host_id(), victims: vec![runner_id()] }),
+        Command::NotePressure(NotePressure { host: host_id(), memory_pressure: true }),
+        Command::DeleteSession(DeleteSession { session: SESSION_ID }),
+        Command::DropSessions(DropSessions { deleted: vec![SESSION_ID], rested: vec![Uuid::max()] }),
+        Command::AdoptSession(Box::new(AdoptSession { session: session_record() })),
     ] {
-        let entry = entry(command);
+        let entry = entry_for_command(command);
         assert_eq!(decode_entry(encode_entry(&entry)).unwrap(), entry);
     }
 }
 
-/// A sample of the record of which runner started a session.
+/// A sample `Parent`, which names the runner that started a session.
 pub(super) fn parent() -> Box<model::Parent> {
-    Box::new(model::Parent { runner: model::RunnerId::from_random([7; 10]), sessions: vec![ID, Uuid::max()] })
+    Box::new(model::Parent {
+        runner: model::RunnerId::from_random([7; 10]),
+        sessions: vec![SESSION_ID, Uuid::max()],
+    })
 }

@@ -1,28 +1,28 @@
-//! Checks that the commands for token usage and budgets are unchanged after encoding and decoding. It also provides sample rows for the
-//! same check of the stored state. All values are arbitrary.
+//! Checks that the commands for model token usage and budgets are unchanged after encoding and decoding. [`sample_rows`] provides
+//! sample rows, which the parent module checks in the same way. All values are arbitrary.
 
 use stratavore_model::command::{ChargeUsage, RenewBudgets, ResetBudget, SetBudget, SetPrices, TrimSpending};
 use stratavore_model::spending::*;
 use stratavore_model::{Command, Millis, Row};
 use uuid::Uuid;
 
-use super::{EPOCH, decode_entry, encode_entry, entry, host, runner};
+use super::{EPOCH, decode_entry, encode_entry, entry_for_command, host_id, runner_id};
 
 const USAGE: Usage = Usage { requests: 1, input: 2, output: 3, cache_read: 4, cache_write: 5, micro_usd: 6 };
 const WINDOW: Window = Window { since: Millis(1), until: Millis(2) };
 
-fn reading() -> Reading {
+fn sample_reading() -> Reading {
     let item = Item { model: "m".into(), account: "a".into(), estimated: true, ..Item::default() };
     Reading { ledger: "l".into(), item, usage: USAGE }
 }
 
-fn limit() -> Limit {
+fn sample_limit() -> Limit {
     let windows = vec![LimitWindow { name: "5h".into(), percent_left: 7, resets_at: Millis(8) }];
     Limit { account: "a".into(), model: "m".into(), until: Millis(9), windows, seen_at: Millis(3) }
 }
 
-/// One row of each kind of [`Spending`].
-pub(super) fn rows() -> [Row; 5] {
+/// One row for each variant of [`Spending`].
+pub(super) fn sample_rows() -> [Row; 5] {
     let budget = Budget {
         scope: GLOBAL.into(),
         period: Period::Weekly,
@@ -31,6 +31,7 @@ pub(super) fn rows() -> [Row; 5] {
         action: Action::Stop,
         time_zone: "UTC".into(),
         window: WINDOW,
+        // An epoch is a position in the Raft log, not a time. This one is the entry that began the budget's window.
         opened: EPOCH,
         spent: 1,
         granted: 2,
@@ -40,12 +41,12 @@ pub(super) fn rows() -> [Row; 5] {
     let meter = Meter {
         session: Uuid::max(),
         epoch: EPOCH,
-        host: host(),
-        runner: Some(runner()),
+        host: host_id(),
+        runner: Some(runner_id()),
         project: "p".into(),
         person: "u".into(),
         account: "a".into(),
-        readings: vec![reading()],
+        readings: vec![sample_reading()],
         grants: vec![Grant { budget: budget.key(), opened: EPOCH, left: 2 }],
         revision: 4,
         refusal: "r".into(),
@@ -54,12 +55,17 @@ pub(super) fn rows() -> [Row; 5] {
         changed_at: Millis(5),
         refused: Some(Cost { tokens: 6, micro_usd: 7 }),
     };
-    let charge =
-        Charge { day: 1, project: "p".into(), item: reading().item, usage: USAGE, ..Charge::default() };
+    let charge = Charge {
+        day: 1,
+        project: "p".into(),
+        item: sample_reading().item,
+        usage: USAGE,
+        ..Charge::default()
+    };
     [
         Spending::Budget(budget),
         Spending::Charge(charge),
-        Spending::Limit(limit()),
+        Spending::Limit(sample_limit()),
         Spending::Meter(meter),
         Spending::Prices(Prices { text: "t".into() }),
     ]
@@ -73,19 +79,19 @@ fn every_spending_command_round_trips() {
         epoch: EPOCH,
         project: "p".into(),
         account: "a".into(),
-        totals: vec![Total { reading: reading(), age_ms: 1 }],
+        totals: vec![Total { reading: sample_reading(), age_ms: 1 }],
         unproxied: true,
         ask: Some(GrantRequest {
             revision: 1,
             running: Cost::default(),
             next: Cost { tokens: 2, micro_usd: 3 },
         }),
-        limits: vec![limit()],
+        limits: vec![sample_limit()],
         closed: false,
     };
     let (period, unit) = (Period::Hourly, Unit::Tokens);
     for command in [
-        Command::ChargeUsage(ChargeUsage { host: host(), reports: vec![report] }),
+        Command::ChargeUsage(ChargeUsage { host: host_id(), reports: vec![report] }),
         Command::SetBudget(SetBudget {
             scope: "s".into(),
             period,
@@ -100,7 +106,7 @@ fn every_spending_command_round_trips() {
         Command::SetPrices(SetPrices { date: "d".into(), text: "t".into() }),
         Command::TrimSpending(TrimSpending { charges_kept: 1 }),
     ] {
-        let entry = entry(command);
+        let entry = entry_for_command(command);
         assert_eq!(decode_entry(encode_entry(&entry)).unwrap(), entry);
     }
 }

@@ -1,7 +1,9 @@
-//! Applies committed entries. The `model` crate changes the state in memory, callers get their replies, one write batch stores the
-//! changes, and then subscribers are notified.
+//! Applies committed Raft log entries, in four steps. First the `model` crate changes the state in memory. Second, the callers
+//! that proposed the entries get their replies. Third, one RocksDB write batch stores the changes. Finally, the tasks that have
+//! subscribed to state changes are notified.
 //!
-//! An `Image` is the state in memory with its log position. A digest is a hash over all rows, by which nodes compare their states.
+//! The state consists of *rows*, each with a key. An `Image` is the state in memory, together with its log position. A *digest*
+//! is a hash over all rows; nodes compare their digests to check that their states are equal.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,12 +15,12 @@ use rocksdb::WriteBatch;
 use stratavore_model as model;
 
 use super::{AppliedBatch, Image, StateStore};
-use crate::db::{ROWS, family, to_io};
+use crate::db::{ROWS, column_family, to_io_error};
 use crate::log::sync_point;
 use crate::metrics::Counters;
 use crate::record::{decode_entry, encode_row};
 use crate::state::db::{StateDb, put_applied, put_digest, put_membership, row_key};
-use crate::state::digests::is_recorded;
+use crate::state::digests::should_record_at;
 use crate::state::events;
 use crate::types::{Command, LogEntry, LogId, Response, StoredMembership};
 
@@ -31,50 +33,57 @@ struct ApplyResult {
     responses: Vec<Response>,
     /// The new Raft membership, if an entry has changed it.
     membership: Option<StoredMembership>,
-    /// Every node records its digest at certain log indexes. These are the ones that the entries have passed, each with its digest.
-    recorded: Vec<(u64, [u8; 32])>,
-    /// The image's new position and its digest; none when there was no entry.
-    position: Option<(LogId, [u8; 32])>,
+    /// Every node records its digest whenever the log index is a multiple of a fixed number. This field lists each such index
+    /// among the applied entries, with the digest at that index.
+    digests_to_record: Vec<(u64, [u8; 32])>,
+    /// The id of the last applied entry, and the digest after it. `None` if there were no entries.
+    last_applied: Option<(LogId, [u8; 32])>,
 }
 
 impl StateStore {
-    /// Applies entries in order, passes their replies to `answer`, and stores their changes in one batch. Any error stops the node,
-    /// because an entry must never be skipped. The replies can go out before the rows are stored: the entries are durable in the log, and
-    /// a node that loses the rows applies them again.
+    /// Applies entries in order, passes their responses to `send_responses`, and stores their changes in one batch. Any error
+    /// stops the node, because an entry must never be skipped. It is safe to send the responses before the rows are stored: the
+    /// entries are durable in the Raft log, and a node that loses the rows applies the entries again.
     pub(crate) async fn apply(
         &self,
         entries: &[LogEntry],
-        answer: impl FnOnce(Vec<Response>) + Send,
+        send_responses: impl FnOnce(Vec<Response>) + Send,
     ) -> io::Result<()> {
-        let _writing = self.inner.writing.lock().await;
+        let _write_guard = self.inner.writing.lock().await;
         let result = {
             let mut image = self.image_mut();
             self.apply_in_memory(&mut image, entries)?
         };
-        let ApplyResult { changes, indexes, responses, membership, recorded, position } = result;
-        let Some((applied, digest)) = position else { return Ok(()) };
+        let ApplyResult { changes, indexes, responses, membership, digests_to_record, last_applied } = result;
+        let Some((applied, digest)) = last_applied else { return Ok(()) };
         Counters::add(&self.inner.counters.applied_entries, responses.len() as u64);
         Counters::add(&self.inner.counters.apply_batches, 1);
-        // Callers may also wait for a reply by its log index. The replies are copied for them only if there is such a caller.
-        let kept = indexes.into_iter().zip(&responses).filter(|_| self.inner.replies.wanted());
-        let kept: Vec<_> =
-            kept.filter_map(|(index, response)| Some((index, response.reply.clone()?))).collect();
-        answer(responses);
-        self.inner.replies.applied(applied.index(), kept);
-        // Yield before the blocking write. Tokio runs a task that a reply has just woken on this thread, so it would otherwise have to
-        // wait.
+        // A response wraps a command's reply; an entry without a command has no reply. A caller gets its reply in one of two
+        // ways. If this node was the leader when the caller proposed, `send_responses` delivers the reply. Otherwise the proposal
+        // was forwarded to the leader, which returns only the log position. The caller then waits for the reply to appear in
+        // `self.inner.replies`. Such a caller is a *watcher*. The replies are copied only if there is a watcher.
+        let indexed_responses =
+            indexes.into_iter().zip(&responses).filter(|_| self.inner.replies.has_watchers());
+        let watched_replies: Vec<_> = indexed_responses
+            .filter_map(|(index, response)| Some((index, response.reply.clone()?)))
+            .collect();
+        send_responses(responses);
+        self.inner.replies.record_applied(applied.index(), watched_replies);
+        // Yield before the blocking write. Sending the responses has woken other tasks, and Tokio schedules such a task on this
+        // same thread. Without the yield, that task would have to wait for the write.
         tokio::task::yield_now().await;
         persist(&self.db(), &applied, &digest, membership.as_ref(), &changes)
-            .inspect_err(|error| self.inner.fatal.storage("writing applied state", error))?;
-        self.inner.digests.record(recorded);
+            .inspect_err(|error| self.inner.fatal.report_storage_failure("writing applied state", error))?;
+        self.inner.digests.record(digests_to_record);
         self.notify_subscribers(&applied, changes);
         Ok(())
     }
 
-    /// Applies entries to an image and database that are not in use yet.
+    /// Applies entries to an image and a database that are being prepared to replace the ones in use. No replies or notifications
+    /// are sent.
     pub(super) fn replay(&self, image: &mut Image, db: &StateDb, entries: &[LogEntry]) -> io::Result<()> {
         let result = self.apply_in_memory(image, entries)?;
-        match result.position {
+        match result.last_applied {
             Some((applied, digest)) => {
                 persist(db, &applied, &digest, result.membership.as_ref(), &result.changes)
             }
@@ -92,20 +101,21 @@ impl StateStore {
                 EntryPayload::Normal(command) => {
                     self.apply_command(&mut image.state, &mut result.changes, &entry.log_id, command)?
                 }
-                EntryPayload::Membership(new) => {
-                    image.membership = StoredMembership::new(Some(entry.log_id), new.clone());
+                EntryPayload::Membership(membership) => {
+                    image.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                     result.membership = Some(image.membership.clone());
                     Response::default()
                 }
             });
             image.applied = Some(entry.log_id);
-            if is_recorded(index) {
+            if should_record_at(index) {
+                // The digest is updated lazily. Flushing brings it up to date.
                 image.state.flush_digest();
-                result.recorded.push((index, image.state.digest()));
+                result.digests_to_record.push((index, image.state.digest()));
             }
         }
         image.state.flush_digest();
-        result.position =
+        result.last_applied =
             image.applied.filter(|_| !result.indexes.is_empty()).map(|id| (id, image.state.digest()));
         Ok(result)
     }
@@ -117,6 +127,7 @@ impl StateStore {
         id: &LogId,
         command: &Command,
     ) -> io::Result<Response> {
+        // The node that proposed the command might still have it in decoded form. Otherwise it is decoded from its bytes.
         let decoded;
         let entry = match &command.decoded {
             Some(entry) => entry.as_ref(),
@@ -128,15 +139,16 @@ impl StateStore {
                 &decoded
             }
         };
-        let at = LogPosition { index: id.index(), term: id.committed_leader_id().term };
-        // The model catches a panic in a command, undoes its changes and returns a refusal (rule P23). A panic that still gets here may
-        // have left a partial change in memory, so the process must exit. The data on disk is intact.
-        let attempt = catch_unwind(AssertUnwindSafe(|| (self.inner.apply)(state, changes, at, entry)));
+        let position = LogPosition { index: id.index(), term: id.committed_leader_id().term };
+        // The `model` crate catches a panic in a command, undoes the command's changes and returns a refusal with the code
+        // `InternalError` (rule P23). A panic that still gets here might have left a partial change in memory, so the process
+        // must exit. The data on disk is intact.
+        let attempt = catch_unwind(AssertUnwindSafe(|| (self.inner.apply)(state, changes, position, entry)));
         let outcome = attempt.map_err(|_| {
             let message = format!(
                 "{} at log entry {} panicked and could not be rolled back",
                 entry.command.name(),
-                at.index
+                position.index
             );
             self.inner.fatal.report(message.clone());
             io::Error::other(message)
@@ -156,7 +168,8 @@ impl StateStore {
         let (rows, events, _) = changes.into_parts();
         let mut batch = AppliedBatch { index: applied.index(), events, ..AppliedBatch::default() };
         for (key, row) in rows {
-            // A runner is displayed with its session's activity, so a changed session also counts as a change of its runner.
+            // A runner is a program that the cluster runs, and it can run a coding-agent session. Clients show the session's
+            // activity as part of the runner, so a change of the session also counts as a change of the runner.
             if let Some(stratavore_model::Row::Session(session)) = row {
                 batch.runners.extend(session.runner);
             }
@@ -173,16 +186,17 @@ impl StateStore {
     }
 }
 
-/// Writes rows, events, position and digest in one atomic batch. After a crash, the stored state may be old, but it is consistent.
+/// Writes the rows, the events, the log position and the digest in one atomic batch. After a crash, the stored state might be
+/// old, but it is consistent.
 fn persist(
-    store: &StateDb,
+    state_db: &StateDb,
     applied: &LogId,
     digest: &[u8; 32],
     membership: Option<&StoredMembership>,
     changes: &Changes,
 ) -> io::Result<()> {
-    let db = store.db()?;
-    let rows_family = family(db, ROWS)?;
+    let db = state_db.db()?;
+    let rows_family = column_family(db, ROWS)?;
     let mut batch = WriteBatch::default();
     for (key, row) in changes.row_refs() {
         match row {
@@ -190,16 +204,17 @@ fn persist(
             None => batch.delete_cf(rows_family, row_key(key)),
         }
     }
-    events::write(db, &mut batch, changes)?;
+    events::write_changes(db, &mut batch, changes)?;
     put_applied(db, &mut batch, applied)?;
     put_digest(db, &mut batch, digest)?;
     if let Some(membership) = membership {
         put_membership(db, &mut batch, membership)?;
     }
-    // `sync_point::reached` is a hook for crash tests, and does nothing otherwise.
+    // Crash tests can stop the process just before and just after the write. Outside those tests, the `sync_point` calls do
+    // nothing.
     sync_point::reached();
     // This write is not synced. If a power loss discards it, the entries are applied again from the Raft log.
-    db.write(batch).map_err(to_io)?;
+    db.write(batch).map_err(to_io_error)?;
     sync_point::reached();
     Ok(())
 }

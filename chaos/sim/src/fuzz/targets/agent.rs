@@ -8,7 +8,7 @@ use stratavore_agent::supervisor::{
     Core, Effect, Effects, Identity, Inventory, LinkEvent, RunnerEvent, blank_report, on_link, on_message,
     on_runner, on_tick,
 };
-use stratavore_node::sans_io::{NewConnection, Periods, SentState};
+use stratavore_node::sans_io::{MessageIntervals, NewConnection, SentState};
 use stratavore_proto::frame::FRAME_BYTES_MAX;
 use stratavore_proto::v1::{self, node_message};
 
@@ -33,7 +33,7 @@ struct NodeMessages {
 /// The time between two messages.
 const STEP_NS: u64 = 100_000_000;
 
-/// When the agent begins, by the clock of its host.
+/// The agent's start time on its host's clock.
 const BEGAN_NS: u64 = 10_000_000_000;
 
 /// The limit on effects after one message, which detects an endless loop. Starting a runner takes four.
@@ -57,10 +57,10 @@ fn run(input: &[u8]) -> u64 {
         }
         on_tick(&mut core, now_ns, &mut out);
         kind ^= execute(&mut core, out, now_ns);
-        while let Some(observed) = core.take_observed() {
-            assert!(observed.encoded_len() <= FRAME_BYTES_MAX, "a report fits no frame");
+        while let Some(observed) = core.take_queued_reports() {
+            assert!(observed.encoded_len() <= FRAME_BYTES_MAX, "a report is too large for a frame");
         }
-        assert!(core.hello(1).encoded_len() <= FRAME_BYTES_MAX, "a hello fits no frame");
+        assert!(core.hello(1).encoded_len() <= FRAME_BYTES_MAX, "a hello is too large for a frame");
     }
     kind
 }
@@ -81,7 +81,7 @@ fn execute(core: &mut Core, mut effects: Effects, now_ns: u64) -> u64 {
                     }
                 }
                 Effect::Spawn { key, deadline, .. } => {
-                    assert!(deadline.ns() > now_ns, "P10: {key} starts behind its deadline");
+                    assert!(deadline.ns() > now_ns, "P10: {key} starts after its deadline");
                     let running = v1::Observation { rev: 1, ..blank_report(&key, v1::RunnerState::Running) };
                     on_runner(core, &key, RunnerEvent::Observed(running), &mut out);
                 }
@@ -97,7 +97,7 @@ fn execute(core: &mut Core, mut effects: Effects, now_ns: u64) -> u64 {
         }
         effects = out;
     }
-    assert!(done < EFFECTS_MAX, "one message has no end of effects");
+    assert!(done < EFFECTS_MAX, "one message causes an endless chain of effects");
     kind
 }
 
@@ -113,7 +113,7 @@ fn identity() -> Identity {
     }
 }
 
-/// A welcome with start orders, the grant for the first renewal, an order to stop, acknowledgements, and advice to leave.
+/// A welcome with start orders, the grant for the first renewal, an order to stop, acknowledgements, and a `GoAway`.
 pub(super) fn conversation() -> Vec<node_message::Message> {
     let host = CLUSTER.host();
     let Some(host_epoch) = host.host_epoch else { return Vec::new() };
@@ -124,8 +124,9 @@ pub(super) fn conversation() -> Vec<node_message::Message> {
         known_starts: Default::default(),
         acknowledged: Vec::new(),
     };
-    let periods = Periods { resync: Duration::from_secs(30), load_report: Duration::from_secs(10) };
-    let mut messages = SentState::default().welcome(&CLUSTER.state, CLUSTER.index, arrival, periods);
+    let periods = MessageIntervals { resync: Duration::from_secs(30), load_report: Duration::from_secs(10) };
+    let mut messages =
+        SentState::default().register_connection(&CLUSTER.state, CLUSTER.index, arrival, periods);
     let orders = messages.iter().find_map(|message| match message {
         node_message::Message::Welcome(welcome) => welcome.desired.clone(),
         _ => None,

@@ -55,7 +55,7 @@ enum Request {
 
 fn run(input: &[u8]) -> u64 {
     let Ok(AnyRequest { request: Some(request) }) = AnyRequest::decode(input) else { return 0 };
-    let by = if matches!(request, Request::Join(_)) {
+    let actor = if matches!(request, Request::Join(_)) {
         Actor::Node(NodeId(1))
     } else {
         let user = CLUSTER.state.users().next().map(|user| Actor::User(user.name.clone()));
@@ -64,14 +64,14 @@ fn run(input: &[u8]) -> u64 {
     match command(request) {
         Ok(Some(command)) => {
             let mut cluster = CLUSTER.clone();
-            let entry = Entry { actor: by, request_id: None, at: cluster.state.now(), term: None, command };
+            let entry = Entry { actor, request_id: None, at: cluster.state.now(), term: None, command };
             let reply = cluster.apply(&entry);
             cluster.check_against(&CLUSTER.state);
             kind_of(&entry, &reply)
         }
         Ok(None) => 1,
         Err(rejected) => {
-            assert!(!rejected.message.is_empty(), "refused without a word: {rejected:?}");
+            assert!(!rejected.message.is_empty(), "the refusal has no message: {rejected:?}");
             hash(rejected.code.as_str().as_bytes()) ^ hash(rejected.field.unwrap_or_default().as_bytes())
         }
     }
@@ -91,9 +91,9 @@ fn command(request: Request) -> Result<Option<Command>, Rejected> {
         Request::RemoveHost(request) => requests::remove_host(request),
         Request::CreateToken(request) => requests::create_token(request)?,
         Request::RevokeToken(request) => requests::revoke_token(&request)?,
-        Request::Join(request) => requests::redeem(request, [7; 32], [8; 32])?,
+        Request::Join(request) => requests::redeem_token(request, [7; 32], [8; 32])?,
         Request::List(request) => {
-            requests::filter_of(request.filter)?.resolve(&CLUSTER.state)?;
+            requests::filter_from_proto(request.filter)?.resolve(&CLUSTER.state)?;
             return Ok(None);
         }
     }))
@@ -136,7 +136,7 @@ fn examples() -> Vec<Vec<u8>> {
         slots: 2,
         ..Default::default()
     };
-    let asked = [
+    let examples = [
         Request::CreateProject(create),
         Request::SetQuota(v1::SetQuotaRequest {
             project: project.clone(),
@@ -174,5 +174,5 @@ fn examples() -> Vec<Vec<u8>> {
         Request::Join(join),
         Request::List(v1::ListRunnersRequest { filter: Some(filter), ..Default::default() }),
     ];
-    asked.map(|request| AnyRequest { request: Some(request) }.encode_to_vec()).to_vec()
+    examples.map(|request| AnyRequest { request: Some(request) }.encode_to_vec()).to_vec()
 }

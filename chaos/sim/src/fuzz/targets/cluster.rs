@@ -19,7 +19,8 @@ pub(super) static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
     let mut log = stored_log();
     log.pop();
     for bytes in log {
-        let entry = decode_entry(bytes).unwrap_or_else(|error| panic!("a stored entry: {error}"));
+        let entry =
+            decode_entry(bytes).unwrap_or_else(|error| panic!("cannot decode a stored entry: {error}"));
         cluster.apply(&entry);
     }
     cluster
@@ -50,21 +51,21 @@ impl Cluster {
         Self { state: State::new(), index: 0 }
     }
 
-    /// Applies a committed entry, stored and read again as it would be, and checks that no invariant breaks.
+    /// Applies a committed entry. Checks that it survives encoding and decoding, and that no invariant breaks.
     pub(super) fn apply(&mut self, entry: &Entry) -> Reply {
         assert_eq!(
             decode_entry(encode_entry(entry)).as_ref(),
             Ok(entry),
-            "what is stored is not what was proposed"
+            "the entry changed when it was encoded and decoded"
         );
         let before = self.state.clone();
         let outcome = self.follow(entry);
-        assert!(!has_defect(&outcome.reply), "apply hit a defect: {entry:?}");
-        assert_eq!(check_step(&before, &self.state, &outcome.events), [], "by {entry:?}");
+        assert!(!has_defect(&outcome.reply), "apply returned an internal error: {entry:?}");
+        assert_eq!(check_step(&before, &self.state, &outcome.events), [], "invariants violated by {entry:?}");
         outcome.reply
     }
 
-    /// Applies what another node has checked.
+    /// Applies an entry without the checks of `apply`.
     pub(super) fn follow(&mut self, entry: &Entry) -> Outcome {
         self.index += 1;
         let at = LogPosition { index: self.index, term: TERM };
@@ -84,7 +85,10 @@ impl Cluster {
         let busy = |host: &&HostRecord| {
             host.host_epoch.is_some() && self.state.runners_on(host.id).any(|runner| runner.is_live())
         };
-        self.state.hosts().find(busy).unwrap_or_else(|| panic!("no host of the stored log runs anything"))
+        self.state
+            .hosts()
+            .find(busy)
+            .unwrap_or_else(|| panic!("no connected host in the stored log has a live runner"))
     }
 }
 

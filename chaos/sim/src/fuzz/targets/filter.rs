@@ -18,7 +18,7 @@ pub(super) const TARGET: Target = Target {
 fn run(input: &[u8]) -> u64 {
     let halves = input.split_at(input.len() / 2);
     let coloured = filtered(&[input], true);
-    assert_eq!(filtered(&[halves.0, halves.1], true), coloured, "in two pieces it shows something else");
+    assert_eq!(filtered(&[halves.0, halves.1], true), coloured, "splitting the input changes the output");
     let plain = filtered(&[input], false);
     assert!(plain.chars().all(is_harmless), "{plain:?}");
     let sequences = count_colour_sequences(&coloured);
@@ -34,7 +34,7 @@ fn filtered(pieces: &[&[u8]], colour: bool) -> String {
     let (mut filter, mut out) = (LogFilter::new(colour), Vec::new());
     pieces.iter().for_each(|piece| filter.push(piece, &mut out));
     filter.finish(&mut out);
-    String::from_utf8(out).unwrap_or_else(|error| panic!("no text any more: {error}"))
+    String::from_utf8(out).unwrap_or_else(|error| panic!("the output is not UTF-8: {error}"))
 }
 
 fn is_harmless(c: char) -> bool {
@@ -49,8 +49,11 @@ fn count_colour_sequences(text: &str) -> u8 {
     let mut sequences = 0;
     for part in parts {
         let body = part.strip_prefix('[').and_then(|part| part.split_once('m'));
-        let Some((parameters, rest)) = body else { panic!("an escape that is no colour: {text:?}") };
-        assert!(parameters.chars().all(|c| matches!(c, '0'..='9' | ';' | ':')), "no colour: {text:?}");
+        let Some((parameters, rest)) = body else { panic!("not a colour sequence: {text:?}") };
+        assert!(
+            parameters.chars().all(|c| matches!(c, '0'..='9' | ';' | ':')),
+            "bad colour parameters: {text:?}"
+        );
         assert!(rest.chars().all(is_harmless), "{text:?}");
         sequences += 1;
     }

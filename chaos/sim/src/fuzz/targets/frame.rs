@@ -25,12 +25,14 @@ fn round_trip<M: Message + Default>(input: &[u8]) -> u64 {
     assert_eq!(
         read::<M>(&[halves.0, halves.1]),
         (messages.clone(), end),
-        "in two pieces it reads differently"
+        "splitting the input changes what is decoded"
     );
     for bytes in &messages {
-        let message = M::decode(bytes.as_slice()).unwrap_or_else(|error| panic!("own bytes: {error}"));
+        let message = M::decode(bytes.as_slice())
+            .unwrap_or_else(|error| panic!("cannot decode a re-encoded message: {error}"));
         let mut frame = BytesMut::new();
-        encode(&message, &mut frame).unwrap_or_else(|error| panic!("what fitted a frame does not: {error}"));
+        encode(&message, &mut frame)
+            .unwrap_or_else(|error| panic!("a decoded message no longer fits in a frame: {error}"));
         let again = decode::<M>(&mut frame).ok().flatten().map(|message| message.encode_to_vec());
         assert_eq!(again.as_ref(), Some(bytes));
     }

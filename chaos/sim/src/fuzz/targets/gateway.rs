@@ -7,7 +7,8 @@ use std::time::Duration;
 use prost::Message;
 use stratavore_model::{Epoch, NodeId, RunnerRecord};
 use stratavore_node::sans_io::{
-    Leases, RenewalReply, check_cluster, decide_renewal, hello_entry, known_starts, outcome, report_entry,
+    Leases, RenewalReply, already_started_runners, build_report_entry, check_cluster, decide_renewal,
+    hello_entry, interpret_hello_reply,
 };
 use stratavore_proto::v1::{self, agent_message};
 
@@ -50,33 +51,39 @@ fn kind_of_answer(cluster: &mut Cluster, leases: &mut Leases, message: agent_mes
             if let Err(refusal) = check_cluster(&cluster.state, &hello) {
                 return hash(refusal.to_string().as_bytes());
             }
-            drop(known_starts(&hello));
+            drop(already_started_runners(&hello));
             let entry = hello_entry(host.id, NodeId(1), hello, at);
             let reply = cluster.apply(&entry);
             let kind = kind_of(&entry, &reply);
-            outcome(&cluster.state, host.id, reply)
+            interpret_hello_reply(&cluster.state, host.id, reply)
                 .map_or_else(|refusal| u64::from(refusal.into_message().is_err()), |_| 2)
                 ^ kind
         }
         agent_message::Message::Renewal(renewal) => {
-            let (named, boot) = (renewal.host_epoch, renewal.boot_id.clone());
+            let (claimed, boot) = (renewal.host_epoch, renewal.boot_id.clone());
             let index = cluster.index;
             let verdict =
                 decide_renewal(leases, &cluster.state, index, host.id, renewal, Duration::from_secs(TERM), 0);
             if matches!(verdict.answer, Some(RenewalReply::Grant(_))) {
-                let now = cluster.state.host(host.id).map(|host| (host.host_epoch, host.boot_id.as_str()));
-                let named = named.map(|epoch| Epoch { incarnation: epoch.incarnation, index: epoch.index });
-                assert_eq!(now, Some((named, boot.as_str())), "P3: granted to another host epoch or boot");
+                let current =
+                    cluster.state.host(host.id).map(|host| (host.host_epoch, host.boot_id.as_str()));
+                let claimed =
+                    claimed.map(|epoch| Epoch { incarnation: epoch.incarnation, index: epoch.index });
+                assert_eq!(
+                    current,
+                    Some((claimed, boot.as_str())),
+                    "P3: granted to another host epoch or boot"
+                );
             }
             u64::from(matches!(verdict.answer, Some(RenewalReply::Grant(_))))
         }
         agent_message::Message::Observed(observed) => {
-            let now = cluster.state.host(host.id);
-            let Some((epoch, connection)) = now.and_then(|now| Some((now.host_epoch?, now.connection)))
+            let record = cluster.state.host(host.id);
+            let Some((epoch, connection)) = record.and_then(|host| Some((host.host_epoch?, host.connection)))
             else {
                 return 3;
             };
-            let entry = report_entry(host.id, epoch, connection, observed.runners, at);
+            let entry = build_report_entry(host.id, epoch, connection, observed.runners, at);
             let reply = cluster.apply(&entry);
             kind_of(&entry, &reply)
         }
@@ -84,7 +91,7 @@ fn kind_of_answer(cluster: &mut Cluster, leases: &mut Leases, message: agent_mes
     }
 }
 
-/// A hello, a renewal and reports, as the host of the cluster would send them.
+/// A hello, a renewal and reports, as `CLUSTER.host()` would send them.
 pub(super) fn conversation() -> Vec<agent_message::Message> {
     let host = CLUSTER.host();
     let epoch = |epoch: Epoch| v1::Epoch { incarnation: epoch.incarnation, index: epoch.index };

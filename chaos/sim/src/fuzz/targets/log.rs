@@ -36,7 +36,8 @@ fn run(input: &[u8]) -> u64 {
     one.check_against(&State::new());
     assert_eq!(one.state.digest(), other.state.digest(), "two nodes differ");
     let rows = one.state.rows().map(|row| {
-        decode_row(&encode_row(&row)).unwrap_or_else(|error| panic!("an own row is not read: {error}"))
+        decode_row(&encode_row(&row))
+            .unwrap_or_else(|error| panic!("cannot decode a row that was just encoded: {error}"))
     });
     assert_eq!(State::from_rows(rows).digest(), one.state.digest(), "the database differs from memory");
     kinds.into_iter().fold(1, |all, kind| all ^ kind)

@@ -2,7 +2,7 @@
 
 use prost::Message;
 use stratavore_proto::raft as pb;
-use stratavore_raft::stored::peer_messages;
+use stratavore_raft::stored::reencode_as_each_message;
 
 use super::cluster::{TERM, stored_log};
 use crate::fuzz::{Form, Target, hash};
@@ -17,24 +17,24 @@ pub(super) const TARGET: Target = Target {
 
 fn run(input: &[u8]) -> u64 {
     let mut kinds = 0;
-    for (at, read) in peer_messages(input).into_iter().enumerate() {
-        let kind = match read {
-            Ok(written) => {
+    for (index, result) in reencode_as_each_message(input).into_iter().enumerate() {
+        let kind = match result {
+            Ok(encoded) => {
                 assert_eq!(
-                    peer_messages(&written)[at].as_ref(),
-                    Ok(&written),
-                    "message {at} is written differently"
+                    reencode_as_each_message(&encoded)[index].as_ref(),
+                    Ok(&encoded),
+                    "message {index} changes when it is encoded again"
                 );
-                1 + written.len().min(2) as u64
+                1 + encoded.len().min(2) as u64
             }
-            Err(why) => {
-                assert!(!why.is_empty());
+            Err(error) => {
+                assert!(!error.is_empty());
                 // Prost's error lists the whole path of nested fields; its beginning is enough to classify
                 // it.
-                hash(&why.bytes().take(24).collect::<Vec<u8>>())
+                hash(&error.bytes().take(24).collect::<Vec<u8>>())
             }
         };
-        kinds ^= kind.rotate_left(at as u32);
+        kinds ^= kind.rotate_left(index as u32);
     }
     kinds
 }

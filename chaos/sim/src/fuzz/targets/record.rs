@@ -3,8 +3,8 @@
 
 use prost::{Message, Oneof};
 use stratavore_raft::stored::{
-    check_backup_header, check_snapshot_part, decode_entry, decode_event, decode_row, encode_entry,
-    encode_event, encode_row, open, seal,
+    check_snapshot_part, decode_backup_header, decode_entry, decode_event, decode_row, encode_entry,
+    encode_event, encode_row, verify_and_unwrap, wrap_with_checksum,
 };
 
 use super::cluster::{CLUSTER, stored_log};
@@ -39,7 +39,7 @@ enum Record {
     SnapshotPart(Vec<u8>),
     #[prost(bytes, tag = "5")]
     BackupHeader(Vec<u8>),
-    /// Without its checksum.
+    /// An envelope without its checksum. `run` appends a valid one, so that mutated input passes that check.
     #[prost(bytes, tag = "6")]
     Envelope(Vec<u8>),
 }
@@ -57,12 +57,15 @@ fn run(input: &[u8]) -> u64 {
             assert_eq!(decode_event(&encode_event(event)).as_ref(), Ok(event));
         }),
         Some(Record::SnapshotPart(bytes)) => read(check_snapshot_part(&bytes), |_| {}),
-        Some(Record::BackupHeader(bytes)) => read(check_backup_header(&bytes), |_| {}),
+        Some(Record::BackupHeader(bytes)) => read(decode_backup_header(&bytes), |_| {}),
         Some(Record::Envelope(mut bytes)) => {
             let checksum = crc32fast::hash(&bytes);
             bytes.extend_from_slice(&checksum.to_le_bytes());
-            read(open(PLACE, &bytes), |record| {
-                assert_eq!(seal(PLACE, record.chain, record.body), (bytes.clone(), checksum));
+            read(verify_and_unwrap(PLACE, &bytes), |record| {
+                assert_eq!(
+                    wrap_with_checksum(PLACE, record.previous_checksum, record.body),
+                    (bytes.clone(), checksum)
+                );
             })
         }
     }
@@ -77,7 +80,7 @@ fn read<T, E: std::fmt::Display>(result: Result<T, E>, check: impl FnOnce(&T)) -
         Err(error) => {
             let text = error.to_string();
             assert!(!text.is_empty());
-            // The value found differs each time; the wording of the error does not.
+            // Only the start of the message is hashed: the rest quotes values that differ for each input.
             hash(&text.bytes().take(24).collect::<Vec<u8>>())
         }
     }
@@ -91,7 +94,7 @@ fn examples() -> Vec<Vec<u8>> {
     for row in CLUSTER.state.rows() {
         tables.entry(row.key().table() as u8).or_insert_with(|| Record::Row(encode_row(&row)));
     }
-    let mut envelope = seal(PLACE, 5, b"abc").0;
+    let mut envelope = wrap_with_checksum(PLACE, 5, b"abc").0;
     envelope.truncate(envelope.len() - 4);
     entries.step_by(3).chain(tables.into_values()).chain([Record::Envelope(envelope)]).map(stored).collect()
 }

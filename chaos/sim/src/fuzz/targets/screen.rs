@@ -64,18 +64,18 @@ const SIZE: Size = Size { rows: 5, cols: 12 };
 fn run(input: &[u8]) -> u64 {
     let Some((first, output)) = input.split_first() else { return 0 };
     let mut screen = Screen::new(SIZE);
-    let (before, behind) = output.split_at(output.len() / 2);
+    let (before, after) = output.split_at(output.len() / 2);
     screen.feed(before);
     let resized = Size { rows: 1 + u16::from(first & 7), cols: 1 + u16::from(first >> 3) };
     if first & 1 == 1 {
         screen.resize(resized);
     }
-    screen.feed(behind);
-    assert_eq!(screen.failures(), 0, "the emulator panicked");
+    screen.feed(after);
+    assert_eq!(screen.panic_count(), 0, "the emulator panicked");
     let shown = screen.text();
     let mut viewer = Screen::new(screen.size());
     viewer.feed(&screen.snapshot());
-    assert_eq!(viewer.text(), shown, "a viewer sees something else");
+    assert_eq!(viewer.text(), shown, "the snapshot shows different text than the screen");
     let rows = shown.rows.iter().filter(|row| !row.is_empty()).count() as u8;
     hash(&[rows, u8::from(shown.alternate), u8::from(shown.cursor_hidden), shown.cursor.row as u8])
 }

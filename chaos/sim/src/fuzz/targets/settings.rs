@@ -54,7 +54,7 @@ pub(super) const TARGET: Target = Target {
 thread_local! {
     /// The loaders take a path, so the input goes into a file. Only its owner may read the file, because the
     /// command line refuses saved logins that others can read.
-    static FILE: NamedTempFile = file().unwrap_or_else(|error| panic!("no file to write to: {error}"));
+    static FILE: NamedTempFile = file().unwrap_or_else(|error| panic!("cannot create a temporary file: {error}"));
 }
 
 fn file() -> std::io::Result<NamedTempFile> {

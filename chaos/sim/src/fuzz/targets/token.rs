@@ -16,13 +16,17 @@ fn run(input: &[u8]) -> u64 {
     let Ok(text) = std::str::from_utf8(input) else { return 0 };
     match JoinToken::parse(text) {
         Ok(token) => {
-            assert_eq!(token.reveal().as_str(), text.trim(), "another spelling of the same token is taken");
+            assert_eq!(
+                token.reveal().as_str(),
+                text.trim(),
+                "a non-canonical spelling of the token was accepted"
+            );
             1
         }
         Err(error) => {
             let message = error.to_string();
-            let secret = text.split('.').any(|part| part.len() > 20 && message.contains(part));
-            assert!(!secret, "the refusal repeats a part: {message}");
+            let leaks = text.split('.').any(|part| part.len() > 20 && message.contains(part));
+            assert!(!leaks, "the error message quotes part of the token: {message}");
             // Digits are left out; otherwise each count in the message would be a new kind of result.
             hash(&message.bytes().filter(|byte| !byte.is_ascii_digit()).collect::<Vec<u8>>())
         }

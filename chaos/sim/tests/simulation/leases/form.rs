@@ -28,12 +28,12 @@ struct HostForm {
     live: bool,
     placed: bool,
     rebooted: bool,
-    /// Whether a fence is proposed, and whether the confirmation of a reboot is.
+    /// Whether a `FenceHost` is proposed, and whether a `ConfirmReboot` is proposed.
     proposed: [bool; 2],
     /// How long the newest leader has not heard from the current host epoch, and from that of the earlier
     /// boot.
     silent_ms: [Option<u128>; 2],
-    /// The agent holds the present host epoch.
+    /// The agent holds the current host epoch.
     connected: bool,
     granted: Option<u64>,
     under_way: Option<u64>,
@@ -63,12 +63,13 @@ fn host_form(world: &World, leader: Option<&Node>, at: usize) -> HostForm {
     };
     let proposed = |reboot| {
         let epoch = if reboot { row.rebooted } else { row.live };
-        let named =
-            |of| world.proposed.is_some_and(|p| p.host == at && p.reboot == reboot && p.host_epoch == of);
-        epoch.is_some_and(named)
+        let is_proposed = |index| {
+            world.proposed.is_some_and(|p| p.host == at && p.reboot == reboot && p.host_epoch == index)
+        };
+        epoch.is_some_and(is_proposed)
     };
     // A renewal that is one lease old has no effect any more.
-    let young = |sent: Option<u64>| sent.map(|sent| world.now - sent).filter(|age| *age < LEASE_STEPS);
+    let age_if_valid = |sent: Option<u64>| sent.map(|sent| world.now - sent).filter(|age| *age < LEASE_STEPS);
     let left_ns = |deadline_ns: u64| deadline_ns.saturating_sub(host_clock_ns(world.now, 99));
     HostForm {
         live: row.live.is_some(),
@@ -77,9 +78,9 @@ fn host_form(world: &World, leader: Option<&Node>, at: usize) -> HostForm {
         proposed: [false, true].map(proposed),
         silent_ms: [row.live, row.rebooted].map(silent_ms),
         connected: row.live == Some(host.epoch),
-        granted: young(host.granted),
-        under_way: young(host.under_way.filter(|sent| Some(*sent) > host.granted)),
-        order: host.order.map(|named| (named == host.epoch, Some(named) == row.live)),
+        granted: age_if_valid(host.granted),
+        under_way: age_if_valid(host.under_way.filter(|sent| Some(*sent) > host.granted)),
+        order: host.order.map(|order_epoch| (order_epoch == host.epoch, Some(order_epoch) == row.live)),
         left_ns: host.deadline_ns.map(left_ns),
     }
 }

@@ -5,7 +5,7 @@
 //! breaks one rule and finds a shortest path to two concurrent runs; `-- --nocapture` prints them. Test names
 //! start with the rule's number in docs/protocol.md.
 //!
-//! The product's own code makes the leader's decisions (`node/src/leader/lease.rs`, with `waited_enough` of
+//! The product's own code makes the leader's decisions (`node/src/leader/lease.rs`, with `has_silence_outlasted` of
 //! `model/src/lease.rs`) and decides how long a process may run (`agent/src/supervisor/deadline.rs`).
 //! Reimplemented here, in a line or two each, are the quorum round before a lease is granted
 //! (`node/src/leader/liveness.rs`), the outcome of a term's proposals (`node/src/leader/mod.rs`), what apply
@@ -29,11 +29,11 @@ fn p5_p7_p8_p10_p11_no_order_of_events_runs_a_runner_twice() {
 
 #[track_caller]
 fn two_incarnations_follow_from(mistake: Mistake) {
-    let broken = HasDiscoveries::AnyOf([ONE_INCARNATION].into());
-    let checker = Protocol { mistake: Some(mistake) }.checker().finish_when(broken).spawn_bfs().join();
-    let way = checker.discovery(ONE_INCARNATION);
+    let on_violation = HasDiscoveries::AnyOf([ONE_INCARNATION].into());
+    let checker = Protocol { mistake: Some(mistake) }.checker().finish_when(on_violation).spawn_bfs().join();
+    let path = checker.discovery(ONE_INCARNATION);
     println!("{mistake:?}");
-    for action in way.expect("it does no harm here").into_actions() {
+    for action in path.expect("the injected bug should let the runner run twice at once").into_actions() {
         println!("  {action:?}");
     }
 }
@@ -64,17 +64,17 @@ fn p7_nothing_is_granted_once_a_fence_is_proposed() {
 }
 
 #[test]
-fn p7_a_fence_is_of_its_own_term() {
+fn p7_a_fence_is_valid_only_in_the_term_that_proposed_it() {
     two_incarnations_follow_from(Mistake::ForwardedFence);
 }
 
 #[test]
-fn p8_a_new_boot_proves_nothing_before_the_old_one_was_silent() {
+fn p8_a_reboot_is_confirmed_only_after_the_old_boot_has_been_silent() {
     two_incarnations_follow_from(Mistake::NewBootIsDeath);
 }
 
 #[test]
-fn p10_a_start_order_is_good_under_its_host_epoch_only() {
+fn p10_a_start_order_is_valid_only_in_its_host_epoch() {
     two_incarnations_follow_from(Mistake::LateOrder);
 }
 
@@ -84,11 +84,11 @@ fn p10_an_order_does_not_renew_the_lease_of_an_idle_host() {
 }
 
 #[test]
-fn p11_a_process_ends_at_its_deadline_whoever_is_stopped() {
+fn p11_a_process_ends_at_its_deadline_even_if_its_agent_is_stopped() {
     two_incarnations_follow_from(Mistake::NoTimer);
 }
 
 #[test]
-fn p5_the_rate_of_clocks_matters_beyond_one_percent() {
+fn p5_a_clock_more_than_one_percent_slow_is_unsafe() {
     two_incarnations_follow_from(Mistake::SlowClock);
 }

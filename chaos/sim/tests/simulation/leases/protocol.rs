@@ -4,7 +4,7 @@
 //! runners dead, so that they can start elsewhere. A host epoch is one period in which a host is admitted; a
 //! reboot or a long silence ends it.
 //!
-//! A lost message never arrives and a paused process does nothing, so no action here has to happen. A crashed
+//! Every action is optional, which covers lost messages and paused processes. A crashed
 //! node is one that does nothing until it is elected, and then starts with empty timers like any other.
 
 use stateright::{Model, Property};
@@ -26,20 +26,19 @@ pub(crate) enum Mistake {
     GrantWithoutQuorum,
     /// A lease lasts from the moment when its grant arrives (rule P5).
     LeaseFromReceipt,
-    /// A fence waits since the last renewal or the term's first commit, not since the later of both (rule
-    /// P7).
+    /// The wait before a fence counts from the term's first commit, even if there was a later renewal (rule P7).
     EitherClock,
     /// A new leader counts the silence before its term as if it had observed it (rule P7).
     NoWaitAfterElection,
     /// Renewals are granted while a fence is under way (rule P7).
     GrantAfterFenceProposal,
-    /// A new leader proposes what the one before it had proposed (rule P7).
+    /// A new leader keeps the previous leader's uncommitted proposal (rule P7).
     ForwardedFence,
-    /// A new boot id proves the runners of the old boot dead (rule P8).
+    /// A new boot id is taken as proof that the runners of the old boot are dead (rule P8).
     NewBootIsDeath,
-    /// A start order is good under any host epoch (rules P3, P10).
+    /// A start order is accepted under any host epoch (rules P3, P10).
     LateOrder,
-    /// An idle host, whose grant is old, counts the first deadline from the order (rule P10).
+    /// An idle host, whose grant is old, counts the first deadline from the start order's arrival (rule P10).
     LeaseFromOrder,
     /// Nothing ends a process whose agent has stopped (rule P11).
     NoTimer,
@@ -56,8 +55,8 @@ pub(crate) struct Protocol {
 pub(crate) enum Action {
     /// Half a lease goes by.
     TimePasses,
-    /// `node` is elected with its neighbour's vote, so that each node votes, wins, or does not learn of the election. A pending proposal
-    /// is either in the winner's log or permanently lost.
+    /// `node` is elected with its neighbour's vote, so that each node votes, wins, or does not learn of the election.
+    /// A pending proposal is either in the winner's log or permanently lost.
     Elected {
         node: usize,
         proposal_survives: bool,
@@ -73,7 +72,7 @@ pub(crate) enum Action {
         host: usize,
     },
     OrderReachesHost(usize),
-    /// Its old process may keep running, as happens when the host's disk was copied.
+    /// The host reports a new boot. Its old process may keep running, as happens when the host's disk was copied.
     HostBootsAnew(usize),
     HostConnects(usize),
 }
@@ -92,7 +91,7 @@ impl Protocol {
             Action::TimePasses => self.time_passes(world),
             Action::Elected { node, proposal_survives } => self.elected(world, node, proposal_survives),
             Action::ProposalIsCommitted => {
-                is_led(world).then(|| world.proposed.take())?.map(|of| world.applied.apply(of))
+                is_led(world).then(|| world.proposed.take())?.map(|proposal| world.applied.apply(proposal))
             }
             Action::HostRenews { host, node } => self.renew(world, host, node),
             Action::GrantReachesHost(host) => self.granted(world, host),
@@ -103,7 +102,7 @@ impl Protocol {
         }
     }
 
-    /// The kernel kills at the deadline, whichever processes are stopped or gone (rule P11).
+    /// Advances time. The kernel kills a process at its deadline, even if its agent or shim is stopped or dead (rule P11).
     fn time_passes(&self, world: &mut World) -> Option<()> {
         world.now += 1;
         let now_ns = self.clock_ns(world.now);
@@ -138,7 +137,7 @@ impl Protocol {
         let leases = world.nodes[node].leases.as_mut()?;
         for command in tick(leases, world.now, &world.applied) {
             if self.is(Mistake::GrantAfterFenceProposal) {
-                leases.on_proposed(&command, true);
+                leases.on_proposal_outcome(&command, true);
             }
             let (id, host_epoch, reboot) = match command {
                 Command::FenceHost(FenceHost { host, host_epoch, .. }) => (host, host_epoch, false),
@@ -155,23 +154,23 @@ impl Protocol {
     /// was sent, the leader's timer from when it arrived (rule P5).
     fn renew(&self, world: &mut World, host: usize, node: usize) -> Option<()> {
         (has_quorum(world, node) || self.is(Mistake::GrantWithoutQuorum)).then_some(())?;
-        let named = world.hosts[host].epoch;
+        let agent_epoch = world.hosts[host].epoch;
         let leases = world.nodes[node].leases.as_mut()?;
         let terms = GrantTerms {
-            host_epoch: epoch(named),
+            host_epoch: epoch(agent_epoch),
             ttl_ms: LEASE_MS,
             bound: LeaseBound::Bounded,
             widen_ms: 0,
-            lower: false,
-            maintenance: 0,
+            must_shorten_deadlines: false,
+            maintenance_index: 0,
         };
         let renewal = Renewal {
             host: host_id(host),
-            host_epoch: epoch(named),
+            host_epoch: epoch(agent_epoch),
             bounded_phase: 0,
-            at: world.applied.index,
-            received: leader_clock(world.now),
-            terms: (world.applied.hosts[host].live == Some(named)).then_some(terms),
+            applied_index: world.applied.index,
+            received_at: leader_clock(world.now),
+            terms: (world.applied.hosts[host].live == Some(agent_epoch)).then_some(terms),
         };
         let before = self.is(Mistake::EitherClock).then(|| leases.clone());
         let (answer, _) = leases.on_renewal(&renewal);
@@ -195,10 +194,10 @@ impl Protocol {
     fn start(&self, world: &mut World, host: usize) -> Option<()> {
         let now_ns = self.clock_ns(world.now);
         let (now, host) = (world.now, &mut world.hosts[host]);
-        let named = host.order.take()? == host.epoch || self.is(Mistake::LateOrder);
+        let epoch_matches = host.order.take()? == host.epoch || self.is(Mistake::LateOrder);
         let from = host.granted.map(|sent| if self.is(Mistake::LeaseFromOrder) { now } else { sent });
         let deadline_ns = self.deadline_ns(from?);
-        (named && host.deadline_ns.is_none() && deadline_ns > now_ns)
+        (epoch_matches && host.deadline_ns.is_none() && deadline_ns > now_ns)
             .then(|| host.deadline_ns = Some(deadline_ns))
     }
 
@@ -213,12 +212,12 @@ impl Protocol {
         granted.first_deadline(DisconnectPolicy { keep: false, hold_ms: LEASE_MS }).ns()
     }
 
-    /// The cluster hears of a new boot; its runner waits until the old one has been silent for long enough
-    /// (rule P8).
+    /// The cluster learns that the host has rebooted. The runner is not replaced until the old boot has been silent
+    /// for long enough (rule P8).
     fn boot(&self, world: &mut World, host: usize) -> Option<()> {
         // The other bugs are found without reboots, in a tenth of the states.
-        let played = self.mistake.is_none_or(|mistake| mistake == Mistake::NewBootIsDeath);
-        (played && is_led(world)).then_some(())?;
+        let with_reboots = self.mistake.is_none_or(|mistake| mistake == Mistake::NewBootIsDeath);
+        (with_reboots && is_led(world)).then_some(())?;
         let state = &mut world.applied;
         state.index += 1;
         let row = &mut state.hosts[host];
@@ -262,11 +261,11 @@ fn place(world: &mut World, host: usize) -> Option<()> {
 
 /// Only an agent that has ended the runners of an earlier host epoch gets the current one (rule P3).
 fn connect(world: &mut World, host: usize) -> Option<()> {
-    let present = world.applied.hosts[host].live;
-    (is_led(world) && present != Some(world.hosts[host].epoch)).then_some(())?;
+    let current = world.applied.hosts[host].live;
+    (is_led(world) && current != Some(world.hosts[host].epoch)).then_some(())?;
     let state = &mut world.applied;
-    state.index += u64::from(present.is_none());
-    let epoch = present.unwrap_or(state.index);
+    state.index += u64::from(current.is_none());
+    let epoch = current.unwrap_or(state.index);
     state.hosts[host].live = Some(epoch);
     let order = world.hosts[host].order.take();
     world.hosts[host] = Host { epoch, order, ..Host::default() };
@@ -279,7 +278,7 @@ impl Model for Protocol {
     type State = World;
     type Action = Action;
 
-    /// A leader that has just begun, two hosts with a fresh lease, and a start order under way to the first.
+    /// A newly elected leader, two hosts with a fresh lease, and a start order in flight to the first host.
     fn init_states(&self) -> Vec<World> {
         let now = LEASE_STEPS;
         let mut nodes: [Node; NODES] = Default::default();
@@ -330,7 +329,7 @@ impl Model for Protocol {
                 let old = |host: usize| world.applied.hosts[host].rebooted == Some(world.hosts[host].epoch);
                 (0..HOSTS).any(|host| old(host) && world.hosts[host].deadline_ns.is_some())
             }),
-            // Hosts renew whenever they like here, so the pauses of idle ones are among the orders of events.
+            // Hosts may renew at any time in this model, so it also covers idle hosts that renew less often.
             Property::<Self>::sometimes("an order meets a grant that is half a lease old", |_, world| {
                 world.hosts.iter().any(|host| host.order.is_some() && host.granted == Some(world.now - 1))
             }),
@@ -338,7 +337,7 @@ impl Model for Protocol {
                 (0..NODES).any(|node| world.nodes[node].leases.is_some() && !has_quorum(world, node))
             }),
             Property::<Self>::sometimes("an order arrives under a later host epoch", |_, world| {
-                let late = |host: &Host| host.order.is_some_and(|named| named < host.epoch);
+                let late = |host: &Host| host.order.is_some_and(|order_epoch| order_epoch < host.epoch);
                 world.hosts.iter().any(|host| late(host) && host.granted.is_some())
             }),
         ]

@@ -31,7 +31,7 @@ pub(crate) const fn host_clock_ns(steps: u64, percent: u64) -> u64 {
     steps * STEP_MS * percent / 100 * NS_PER_MS
 }
 
-/// Host epochs are numbered by the entries that made them.
+/// Host epochs are numbered by the index of the log entry that began them.
 pub(crate) const fn epoch(index: u64) -> Epoch {
     Epoch { incarnation: 1, index }
 }
@@ -53,14 +53,14 @@ pub(crate) struct World {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Node {
-    /// The highest term it has voted in; on its disk.
+    /// The highest term it has voted in. This is stored on disk.
     pub(crate) term: u64,
     /// Its lease timers, while it believes it is the leader.
     pub(crate) leases: Option<Leases>,
 }
 
-/// What a leader proposes when a timer expires: a fence, or (`reboot`) the end of what ran under an earlier
-/// boot.
+/// What a leader proposes when a timer expires: a fence or, if `reboot` is set, to declare dead the runners
+/// from before the host's reboot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Proposal {
     pub(crate) host: usize,
@@ -77,7 +77,7 @@ pub(crate) struct Host {
     pub(crate) granted: Option<u64>,
     /// The same for a grant in flight.
     pub(crate) under_way: Option<u64>,
-    /// The host epoch that a start order on its way names.
+    /// The host epoch in a start order that is in flight.
     pub(crate) order: Option<u64>,
     /// The deadline of the runner's process; `None` if there is no process.
     pub(crate) deadline_ns: Option<u64>,
@@ -88,7 +88,7 @@ pub(crate) struct Host {
 pub(crate) struct State {
     /// The index of the newest entry that began a host epoch.
     pub(crate) index: u64,
-    /// Where the runner is; none while it waits for a place.
+    /// The runner's host; `None` while it waits to be placed.
     pub(crate) placed_on: Option<usize>,
     pub(crate) hosts: [HostRow; HOSTS],
 }
@@ -97,7 +97,7 @@ pub(crate) struct State {
 pub(crate) struct HostRow {
     /// The current host epoch; `None` after a fence.
     pub(crate) live: Option<u64>,
-    /// The host epoch of the boot under which the runner was placed, while the leader waits out its silence.
+    /// After a reboot, the earlier host epoch in which the runner was placed, until its lease has expired.
     pub(crate) rebooted: Option<u64>,
 }
 
@@ -105,8 +105,8 @@ impl State {
     /// Applies the proposal, unless its host epoch is out of date.
     pub(crate) fn apply(&mut self, Proposal { host, host_epoch, reboot }: Proposal) {
         let row = &mut self.hosts[host];
-        let named = if reboot { &mut row.rebooted } else { &mut row.live };
-        if named.take_if(|named| *named == host_epoch).is_some() {
+        let current = if reboot { &mut row.rebooted } else { &mut row.live };
+        if current.take_if(|current| *current == host_epoch).is_some() {
             self.placed_on.take_if(|on| *on == host);
         }
     }
@@ -114,8 +114,8 @@ impl State {
     fn line(&self, host: HostId, rebooted: bool) -> Vec<Coverable> {
         let here = |on: &usize| host_id(*on) == host && self.hosts[*on].rebooted.is_some() == rebooted;
         let runner = RunnerId::from_random([0; RunnerId::LENGTH]);
-        let line = |_| Coverable { runner, epoch: epoch(0), hold_ms: LEASE_MS };
-        self.placed_on.filter(here).map(line).into_iter().collect()
+        let coverable = |_| Coverable { runner, epoch: epoch(0), hold_ms: LEASE_MS };
+        self.placed_on.filter(here).map(coverable).into_iter().collect()
     }
 }
 
@@ -123,23 +123,23 @@ impl Applied for State {
     fn hosts(&self) -> Vec<HostView> {
         let view = |(host, row): (usize, &HostRow)| HostView {
             host: host_id(host),
-            live: row.live.map(epoch),
+            current_epoch: row.live.map(epoch),
             // Whether a host is shown as reachable does not matter in this model.
-            ready: false,
+            is_reachable: false,
             // With only one runner, no fence needs a second entry.
-            fenced: None,
-            rebooted: row.rebooted.map(epoch),
-            unlisted: false,
+            fenced_epoch: None,
+            earlier_boot_epoch: row.rebooted.map(epoch),
+            is_runner_list_missing: false,
             ttl_ms: LEASE_MS,
         };
         self.hosts.iter().enumerate().map(view).collect()
     }
 
-    fn coverable(&self, host: HostId) -> Vec<Coverable> {
+    fn coverable_runners(&self, host: HostId) -> Vec<Coverable> {
         self.line(host, false)
     }
 
-    fn reboot_waiting(&self, host: HostId) -> Vec<Coverable> {
+    fn runners_of_earlier_boots(&self, host: HostId) -> Vec<Coverable> {
         self.line(host, true)
     }
 

@@ -1,5 +1,9 @@
-//! The timers of `stratavore attach`. They report a lost connection and undelivered input in a notice on the terminal's last line, and
-//! remove notices again. They also limit two waits: for the next key of the detach sequence, and for input to be delivered before a detach.
+//! The timers of `stratavore attach`, which connects the user's terminal to a program that runs on a host of the cluster.
+//!
+//! Two timers show a *notice* on the terminal's last line: one for a lost connection, and one for input that has not been
+//! delivered. Other timers remove notices and repaint the screen. Two more limit how long to wait: for the next key of the
+//! *detach sequence* (the keys that disconnect and leave the program running), and for the remaining input to be delivered before
+//! detaching.
 
 use std::time::Duration;
 
@@ -9,70 +13,80 @@ use super::{Attachment, End};
 use crate::cmd::attach::notice::{Notice, StalledInput};
 use crate::term::detach::DetachParser;
 
-/// A lost connection is reported after this long. The restart of a node or of a host's agent takes less.
-const LOST_AFTER: Duration = Duration::from_secs(5);
+/// A lost connection is reported after this long. Restarting a cluster node or the daemon on the host takes less time, so a
+/// restart causes no notice.
+const LOSS_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
-/// Undelivered input is reported after this long without progress: the program does not read, or its host is unreachable.
-const STALLED_AFTER: Duration = Duration::from_secs(3);
+/// Undelivered input is reported after this long without progress. Either the program is not reading its input, or its host is
+/// unreachable.
+const STALL_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 impl Attachment<'_> {
-    /// When to report that the connection (`wire`) is lost.
-    fn lost_due(&self) -> Option<Instant> {
-        self.wire.lost_at().filter(|_| !self.is_loss_reported).map(|at| at + LOST_AFTER)
+    /// When to report a lost connection. `self.wire` is the connection to the cluster node that relays the terminal's traffic.
+    fn loss_notice_at(&self) -> Option<Instant> {
+        self.wire.lost_at().filter(|_| !self.is_loss_reported).map(|at| at + LOSS_NOTICE_DELAY)
     }
 
     /// When to report undelivered input.
-    fn stall_due(&self) -> Option<Instant> {
-        self.stalled_input.filter(|stall| !stall.is_reported).map(|stall| stall.since + STALLED_AFTER)
+    fn stall_notice_at(&self) -> Option<Instant> {
+        self.stalled_input
+            .filter(|stall| !stall.is_warning_shown)
+            .map(|stall| stall.since + STALL_NOTICE_DELAY)
     }
 
     /// When to remove the current notice.
-    fn notice_due(&self) -> Option<Instant> {
-        self.notice?.until()
+    fn notice_expires_at(&self) -> Option<Instant> {
+        self.notice?.expires_at()
     }
 
     /// When the next timer expires.
-    pub(super) fn next_due(&self) -> Option<Instant> {
-        let all = [
-            self.lost_due(),
-            self.stall_due(),
-            self.notice_due(),
-            self.screen.next_due(),
+    pub(super) fn next_timer_at(&self) -> Option<Instant> {
+        let deadlines = [
+            self.loss_notice_at(),
+            self.stall_notice_at(),
+            self.notice_expires_at(),
+            self.screen.next_repaint_at(),
             self.key_timeout_at,
             self.detach_deadline,
         ];
-        all.into_iter().flatten().min()
+        deadlines.into_iter().flatten().min()
     }
 
-    /// Handles all timers that have expired. Returns `Some` if the attachment must end.
+    /// Handles the timers that have expired, and returns `Some` if the attachment must end. A due repaint is not done here, but
+    /// when the caller next flushes the screen.
     pub(super) fn on_timer(&mut self) -> Option<End> {
         let now = Instant::now();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.notice_due()) {
-            self.end_notice();
+        if is_due(self.notice_expires_at()) {
+            self.remove_notice();
         }
-        if is_due(self.lost_due()) {
+        if is_due(self.loss_notice_at()) {
             self.is_loss_reported = true;
-            let fork_hint = self
-                .options
-                .may_fork
-                .then(|| format!("; or continue in a copy: stratavore fork {}", self.options.runner));
+            // `suggests_fork` is set if the program is a coding agent, whose session (conversation) can be copied. `runner`
+            // identifies the program to the cluster.
+            let fork_hint = self.options.suggests_fork.then(|| {
+                format!(
+                    "; to continue in a copy of the session, run `stratavore fork {}`",
+                    self.options.runner
+                )
+            });
             self.show_notice_as(
-                Notice::Lost,
+                Notice::ConnectionLost,
                 &format!("the connection is lost; reconnecting{}", fork_hint.unwrap_or_default()),
             );
         }
-        if is_due(self.stall_due()) {
-            self.stalled_input = self.stalled_input.map(|stall| StalledInput { is_reported: true, ..stall });
+        if is_due(self.stall_notice_at()) {
+            self.stalled_input =
+                self.stalled_input.map(|stall| StalledInput { is_warning_shown: true, ..stall });
             self.show_notice(&format!(
                 "what you typed has not reached the program yet: {} bytes are waiting",
-                self.unsent()
+                self.undelivered_bytes()
             ));
         }
         if self.key_timeout_at.take_if(|at| *at <= now).is_some() {
             // The keys that were held back did not become a detach sequence, so they are ordinary input.
-            let held = self.keyboard.as_mut().map(DetachParser::on_timeout).unwrap_or_default();
-            self.forward(&held);
+            let held_keys = self.key_parser.as_mut().map(DetachParser::on_timeout).unwrap_or_default();
+            self.queue_input(&held_keys);
         }
         is_due(self.detach_deadline).then_some(End::Detached)
     }

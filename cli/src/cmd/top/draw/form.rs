@@ -1,14 +1,15 @@
-//! Draws the form in which a user of `top` starts a session.
+//! Draws the form in which a user of the `stratavore top` dashboard starts a session, which runs a coding agent or a plain
+//! command. The form calls this choice the *program*.
 
 use ratatui::style::Style;
 use ratatui::text::Line;
 use stratavore_adapter::Kind;
 
-use super::{Lines, selectable_line, title_line, wrapped};
+use super::{Lines, selectable_line, title_line, wrap_styled};
 use crate::cmd::session_args::Workspace;
 use crate::cmd::top::form::{Field, Form, Phase};
 use crate::cmd::top::list::Tone;
-use crate::cmd::top::text::{cell, cut, wrap};
+use crate::cmd::top::text::{to_single_line, truncate_to_width, wrap};
 use crate::term::visible::escape_invisible;
 
 /// The width of the column of labels, in terminal cells.
@@ -18,60 +19,66 @@ const LABEL_CELLS: usize = 9;
 const COMMAND_ROWS_MAX: usize = 3;
 const MESSAGE_ROWS_MAX: usize = 8;
 
-/// Returns at most `height` lines, and the text that lists the keys.
+/// Returns the form's lines, at most `height` of them, and the key hints for the bottom of the screen.
 pub(super) fn draw(form: &mut Form, width: usize, height: usize) -> (Lines, String) {
-    // Enter launches only after the user could see that the Start button has the focus.
+    // The key handler reads this flag. It lets Enter start the session only after the Start button was drawn with the focus.
+    // That way, keys that were typed ahead cannot start a session before the user has seen the form.
     form.is_start_drawn = form.focus == Field::Start && form.project().is_some();
-    let note_rows_max = height / 4;
-    let mut notes = wrapped(&form.problem, Tone::Bad, width, note_rows_max);
-    if notes.is_empty() && !form.is_program_installed() {
+    let warning_rows_max = height / 4;
+    let mut warning_lines = wrap_styled(&form.problem, Tone::Bad, width, warning_rows_max);
+    if warning_lines.is_empty() && !form.is_program_installed() {
         let warning = "No host reports this program. The session waits in the queue until one has it.";
-        notes = wrapped(warning, Tone::Warning, width, note_rows_max);
+        warning_lines = wrap_styled(warning, Tone::Warning, width, warning_rows_max);
     }
     // `focus_end` is the index after the last row of the focused field.
     let (mut rows, mut focus_end) = (Lines::new(), 0);
     for field in form.fields() {
-        // Two cells hold the mark of the focused field.
+        // The first two terminal cells of a row are reserved for the mark that shows which field has the focus.
         let (label, values) = label_and_rows(form, field, width - 2 - LABEL_CELLS);
-        for (at, value) in values.iter().enumerate() {
-            let text = format!("{:<LABEL_CELLS$}{value}", if at == 0 { label } else { "" });
-            let has_mark = at == 0 && field == form.focus;
+        for (index, value) in values.iter().enumerate() {
+            let text = format!("{:<LABEL_CELLS$}{value}", if index == 0 { label } else { "" });
+            let has_mark = index == 0 && field == form.focus;
             rows.push(selectable_line(&text, Style::new(), has_mark));
         }
         if field == form.focus {
             focus_end = rows.len();
         }
     }
-    // A low window scrolls to keep the focused field visible.
-    let visible = height.saturating_sub(notes.len() + 1);
+    // If the window has too few rows, scroll to keep the focused field visible.
+    let visible_rows = height.saturating_sub(warning_lines.len() + 1);
     let mut lines = vec![title_line("new session", "", width)];
-    lines.extend(rows.into_iter().skip(focus_end.saturating_sub(visible)).take(visible));
-    if lines.len() + notes.len() < height {
+    lines.extend(rows.into_iter().skip(focus_end.saturating_sub(visible_rows)).take(visible_rows));
+    if lines.len() + warning_lines.len() < height {
         lines.push(Line::default());
     }
-    lines.extend(notes);
+    lines.extend(warning_lines);
     (lines, key_hints(form).into())
 }
 
 /// The label of a field, and the rows that show its value.
 fn label_and_rows(form: &Form, field: Field, width: usize) -> (&'static str, Vec<String>) {
-    // `cell` makes the text a single line, and `cut` shortens it to leave room for the arrows.
-    let choice = |text: &str| vec![format!("‹ {} ›", cut(&cell(text), width - 4))];
-    let text = |text: &str, placeholder: &str, rows_max: usize| {
+    // A choice is shown as a single line, shortened to leave room for the arrows.
+    let choice_rows = |text: &str| {
+        let shortened = truncate_to_width(&to_single_line(text), width - 4);
+        vec![format!("‹ {shortened} ›")]
+    };
+    let input_rows = |text: &str, placeholder: &str, rows_max: usize| {
         let cursor = if field == form.focus { "▏" } else { "" };
         let placeholder = if text.is_empty() { placeholder } else { "" };
         let mut rows = wrap(&format!("{}{cursor}{placeholder}", escape_invisible(text)), width);
         rows.split_off(rows.len().saturating_sub(rows_max))
     };
     match field {
-        Field::Project => ("Project", choice(form.project().map_or("…", |project| &project.name))),
-        Field::Program => ("Program", choice(program_name(form.program()))),
+        Field::Project => ("Project", choice_rows(form.project().map_or("…", |project| &project.name))),
+        Field::Program => ("Program", choice_rows(program_name(form.program()))),
         Field::Command => {
             let placeholder = if form.program() == Kind::Command { "(empty: a shell)" } else { "(empty)" };
-            ("Command", text(&form.command(), placeholder, COMMAND_ROWS_MAX))
+            ("Command", input_rows(&form.command(), placeholder, COMMAND_ROWS_MAX))
         }
-        Field::Workspace => ("Works in", choice(workspace_name(form.workspace()))),
-        Field::Message => ("Message", text(&form.message, "(What shall it do? Optional.)", MESSAGE_ROWS_MAX)),
+        Field::Workspace => ("Works in", choice_rows(workspace_name(form.workspace()))),
+        Field::Message => {
+            ("Message", input_rows(&form.message, "(What shall it do? Optional.)", MESSAGE_ROWS_MAX))
+        }
         Field::Start => ("", vec!["[ Start ]".into()]),
     }
 }
@@ -80,6 +87,7 @@ const fn program_name(program: Kind) -> &'static str {
     match program {
         Kind::Claude => "Claude Code",
         Kind::Codex => "Codex",
+        // ACP is the Agent Client Protocol, which several coding agents support.
         Kind::Acp => "OpenCode or another ACP agent",
         Kind::Command => "a shell or a plain command",
     }
@@ -87,6 +95,7 @@ const fn program_name(program: Kind) -> &'static str {
 
 const fn workspace_name(workspace: Option<Workspace>) -> &'static str {
     match workspace {
+        // The directory is "free" if no other session is working in it. If it is not free, the default (`None`) uses a clone.
         None | Some(Workspace::Path) => "the project's directory, if it is free",
         Some(Workspace::Worktree) => "a clone on its own branch",
         Some(Workspace::Scratch) => "a new, empty directory",
@@ -96,10 +105,11 @@ const fn workspace_name(workspace: Option<Workspace>) -> &'static str {
 const fn key_hints(form: &Form) -> &'static str {
     match (&form.phase, form.focus) {
         (Phase::Sending, _) => "starting…  Esc back",
-        (Phase::Unconfirmed(_), _) => "Enter tries again, and never starts it twice  Esc discards the form",
-        (Phase::Editing, Field::Start) => "Enter starts it  ↑ back to the fields  Esc later",
-        (Phase::Editing, Field::Message) => "Tab on to Start  ↑ other fields  Enter new line  Esc later",
-        (Phase::Editing, Field::Command) => "Tab ↑↓ other fields  Ctrl-U clear  Esc later",
-        (Phase::Editing, _) => "←→ choose  Tab ↑↓ other fields  Esc later",
+        // The cluster has not confirmed the request, so the session might already exist.
+        (Phase::Unconfirmed(_), _) => "Enter retries (no duplicate session)  Esc discards the form",
+        (Phase::Editing, Field::Start) => "Enter starts it  ↑ back to the fields  Esc close",
+        (Phase::Editing, Field::Message) => "Tab go to Start  ↑ other fields  Enter new line  Esc close",
+        (Phase::Editing, Field::Command) => "Tab ↑↓ other fields  Ctrl-U clear  Esc close",
+        (Phase::Editing, _) => "←→ choose  Tab ↑↓ other fields  Esc close",
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn vote_from_pb(vote: pb::Vote) -> Vote {
 }
 
 /// Converts a vote that a message must contain, and fails if it is absent.
-pub(crate) fn required_vote(vote: Option<pb::Vote>) -> Result<Vote, RecordError> {
+pub(crate) fn required_vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, RecordError> {
     vote.map(vote_from_pb).ok_or(RecordError::Missing("vote"))
 }
 
@@ -66,6 +66,7 @@ pub(crate) fn membership_from_pb(membership: pb::Membership) -> Result<Membershi
     Membership::new(configs, nodes).map_err(|_| RecordError::Invalid("membership"))
 }
 
+/// A `StoredMembership` is a membership together with the id of the log entry that contained it.
 pub(crate) fn stored_membership_to_pb(stored: &StoredMembership) -> pb::StoredMembership {
     pb::StoredMembership {
         log_id: stored.log_id().as_ref().map(log_id_to_pb),
@@ -93,6 +94,7 @@ pub(crate) fn entry_to_pb(entry: &LogEntry) -> pb::LogEntry {
 pub(crate) fn entry_from_pb(entry: pb::LogEntry) -> Result<LogEntry, RecordError> {
     use pb::log_entry::Payload;
     let id = log_id_from_pb(entry.id.ok_or(RecordError::Missing("log id"))?);
+    // The payload is `None` if it is of a kind that this release does not know.
     Ok(match entry.payload.ok_or(RecordError::Unknown("log payload"))? {
         Payload::Blank(_) => LogEntry::new_blank(id),
         Payload::Command(bytes) => LogEntry::new_normal(id, Command::from_bytes(bytes)),
@@ -100,7 +102,7 @@ pub(crate) fn entry_from_pb(entry: pb::LogEntry) -> Result<LogEntry, RecordError
     })
 }
 
-/// Decodes one message from bytes that passed their checksum.
-pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, RecordError> {
+/// Decodes one protobuf message. The caller has already verified the checksum of `bytes`.
+pub(crate) fn decode_message<M: Message + Default>(bytes: &[u8]) -> Result<M, RecordError> {
     M::decode(Bytes::copy_from_slice(bytes)).map_err(|error| RecordError::Decode(error.to_string()))
 }

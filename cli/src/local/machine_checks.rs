@@ -1,22 +1,25 @@
-//! The checks of `stratavore doctor` that concern this machine: whether it has what a node or an agent needs. They only read
-//! system files and limits, and start no runner.
+//! The checks of `stratavore doctor` that concern this machine: whether it has what a node (`stratavored`) or a host agent
+//! (`stratavore-agent`) needs. The host agent starts runners, the commands that the cluster runs. The checks only read system
+//! files and limits.
 
 use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-use super::record::Record;
-use super::{Layout, logout, programs};
+use super::record::LocalClusterRecord;
+use super::{Layout, logout_check, programs};
 use crate::check::Check;
 
-/// A node keeps a few hundred database files open, and an agent keeps a few files open for each runner.
+/// The check warns if the limit on open files is below this number. A node keeps a few hundred database files open, and a host
+/// agent keeps a few files open for each runner.
 const OPEN_FILES_MIN: u64 = 4096;
 
 /// Runs all checks of this machine. They need no cluster.
 pub(crate) fn checks() -> Vec<Check> {
     // If `stratavore up` has started a local cluster, also check that it will survive the user's logout.
-    let local_cluster = Layout::of_user().and_then(|layout| Record::load(&layout)).ok().flatten();
-    let logout_check = local_cluster.as_ref().and_then(logout::check);
+    let local_cluster =
+        Layout::for_current_user().and_then(|layout| LocalClusterRecord::load(&layout)).ok().flatten();
+    let logout_check = local_cluster.as_ref().and_then(logout_check::logout_warning);
     [check_programs(), check_cgroups(), check_namespaces(), check_open_files()]
         .into_iter()
         .chain(logout_check)
@@ -29,19 +32,24 @@ fn check_programs() -> Check {
         .filter(|name| programs::find(name).is_err())
         .collect();
     if missing.is_empty() {
-        return Check::ok("programs", "stratavored and stratavore-agent are here");
+        return Check::ok("programs", "stratavored and stratavore-agent were found");
     }
     let detail = format!("{} not found beside this program or on PATH", missing.join(" and "));
-    Check::warn("programs", detail, "make build; only needed to run nodes or agents on this machine")
+    Check::warn(
+        "programs",
+        detail,
+        "run `make build` if you want to run nodes or host agents on this machine",
+    )
 }
 
+/// Checks that the host agent could use cgroups to limit a runner's memory and CPU, and to kill all of the runner's processes.
 fn check_cgroups() -> Check {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let Some(mount) = cgroup2_mount(&mounts) else {
         return Check::warn(
             "cgroup v2",
-            "not mounted: process trees are stopped by other means",
-            "mount -t cgroup2 none /sys/fs/cgroup/unified, or boot with systemd.unified_cgroup_hierarchy=1",
+            "not mounted: a runner's processes are killed through a PID namespace or one by one",
+            "run `mount -t cgroup2 none /sys/fs/cgroup/unified`, or boot with systemd.unified_cgroup_hierarchy=1",
         );
     };
     let own_cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -51,18 +59,28 @@ fn check_cgroups() -> Check {
     let writable = rustix::fs::access(dir.join("cgroup.procs"), rustix::fs::Access::WRITE_OK).is_ok();
     let controllers = std::fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
     let controllers = controllers.split_whitespace().collect::<Vec<_>>().join(" ");
-    let shown = if controllers.is_empty() { "no controllers" } else { &controllers };
+    let controller_list = if controllers.is_empty() { "no controllers" } else { &controllers };
     if !writable {
-        let detail = format!("{mount} is not writable: no limits; process trees are stopped by other means");
-        return Check::warn("cgroup v2", detail, "run the agent via the `make install` units, or as root");
+        let detail =
+            format!("{mount} is not writable: it cannot be used to limit runners or to kill their processes");
+        return Check::warn(
+            "cgroup v2",
+            detail,
+            "run the host agent as root, or via the systemd units from `make install`",
+        );
     }
     let has_controller =
         |controller: &str| controllers.contains(controller) || has_v1_controller(&mounts, controller);
     if !(has_controller("memory") && has_controller("cpu")) {
-        let detail = format!("{mount}, writable, with {shown}: limits of memory or CPU may not be enforced");
-        return Check::warn("cgroup v2", detail, "leave these controllers to cgroup v2 (cgroup_no_v1=all)");
+        let detail =
+            format!("{mount}, writable, with {controller_list}: memory or CPU limits might not be enforced");
+        return Check::warn(
+            "cgroup v2",
+            detail,
+            "boot with cgroup_no_v1=all to give cgroup v2 the memory and cpu controllers",
+        );
     }
-    Check::ok("cgroup v2", format!("{mount}, writable, with {shown}"))
+    Check::ok("cgroup v2", format!("{mount}, writable, with {controller_list}"))
 }
 
 /// The mount point of cgroup v2. `mounts` is the text of `/proc/self/mounts`.
@@ -74,7 +92,7 @@ fn cgroup2_mount(mounts: &str) -> Option<&str> {
     })
 }
 
-/// Whether a controller is mounted as cgroup v1, and we may use it.
+/// Whether `controller` is mounted as cgroup v1, and this user can write to the mount.
 fn has_v1_controller(mounts: &str, controller: &str) -> bool {
     mounts.lines().any(|line| {
         let fields: Vec<&str> = line.split(' ').collect();
@@ -84,7 +102,10 @@ fn has_v1_controller(mounts: &str, controller: &str) -> bool {
     })
 }
 
-/// Checks that the agent could put a runner in a PID namespace. A user other than root needs a user namespace for that.
+/// Checks that the host agent could put a runner in a PID namespace. A user other than root needs a user namespace for that.
+///
+/// A PID namespace, like a cgroup, lets the host agent kill all of a runner's processes. The warning calls such a mechanism a
+/// *fence*, and `fence=weak` means that the host has neither a PID namespace nor a cgroup to use.
 fn check_namespaces() -> Check {
     if rustix::process::geteuid().is_root() {
         return Check::ok("PID namespaces", "running as root");
@@ -99,8 +120,8 @@ fn check_namespaces() -> Check {
     }
     Check::warn(
         "PID namespaces",
-        "not allowed for this user: runners are fenced by cgroup or not at all (fence=weak)",
-        "run the agent as root, or allow unprivileged user namespaces",
+        "not allowed for this user: without cgroup v2, some of a runner's processes might survive a kill (fence=weak)",
+        "run the host agent as root, or allow unprivileged user namespaces",
     )
 }
 

@@ -1,16 +1,16 @@
-//! Turns the JSON of agent programs into text for people: the entries of a conversation, and short summaries of them.
+//! Turns the JSON of coding agents into text for people: the entries of a conversation, and short summaries of them.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Length limit for a tool call, a result, an error or a sentence, in bytes.
+/// The length limit, in bytes, for texts that are shown in brief: tool calls, their results, notes and one-line summaries.
 const SHORT_TEXT_BYTES: usize = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TranscriptEntry {
-    /// `person`, `agent`, `tool`, `result` or `note`.
+    /// The kind of entry: a message from the `person` or from the coding `agent`, a `tool` call, a tool's `result`, or a `note`.
     pub role: String,
     /// Contains no control characters except line breaks and tabs.
     pub text: String,
@@ -26,8 +26,9 @@ impl TranscriptEntry {
         TranscriptEntry::new("note", text)
     }
 
-    /// Turns a message to or from a sub-agent into a note, because only the main agent talks with the user.
-    pub(crate) fn of_sub_agent(self) -> TranscriptEntry {
+    /// Adapts an entry from the conversation of a sub-agent, a helper that the coding agent has started. Messages to and from a
+    /// sub-agent become notes, because only the main coding agent talks with the user.
+    pub(crate) fn into_sub_agent_entry(self) -> TranscriptEntry {
         match self.role.as_str() {
             "person" => TranscriptEntry::note(&format!("To a sub-agent: {}", self.text)),
             "agent" => TranscriptEntry::note(&format!("Sub-agent: {}", self.text)),
@@ -36,47 +37,51 @@ impl TranscriptEntry {
     }
 }
 
-/// Formats the entry as tasks and chats print it.
+/// Formats the entry as plain text, for sessions that run without the coding agent's own terminal interface.
 impl fmt::Display for TranscriptEntry {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        let (first, continuation) = match self.role.as_str() {
+        let (prefix, line_break) = match self.role.as_str() {
             "person" => ("> ", "\n> "),
             "tool" => ("* ", "\n  "),
             "result" => ("  | ", "\n  | "),
             "note" => ("-- ", "\n   "),
             _ => ("", "\n"),
         };
-        write!(f, "{first}{}", self.text.replace('\n', continuation))
+        write!(f, "{prefix}{}", self.text.replace('\n', line_break))
     }
 }
 
 /// Trims the text, removes terminal control sequences, and truncates it to about `max_bytes`.
 pub(crate) fn sanitize(text: &str, max_bytes: usize) -> String {
-    let (mut kept, mut rest) = (String::new(), text.trim().chars());
+    let (mut clean, mut rest) = (String::new(), text.trim().chars());
     while let Some(c) = rest.next() {
-        if kept.len() >= max_bytes {
-            kept.push('…');
+        if clean.len() >= max_bytes {
+            clean.push('…');
             break;
         } else if c == '\x1b' && rest.as_str().starts_with('[') {
-            let after = rest.as_str()[1..].trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
-            rest = after.strip_prefix('m').unwrap_or(after).chars();
+            // Skip the parameters of the escape sequence, and the final `m` if it sets colours or attributes.
+            let after_parameters =
+                rest.as_str()[1..].trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
+            rest = after_parameters.strip_prefix('m').unwrap_or(after_parameters).chars();
         } else if !c.is_control() || matches!(c, '\n' | '\t') {
-            kept.push(c);
+            clean.push(c);
         }
     }
-    kept
+    clean
 }
 
+/// Sanitizes the text, truncates it to about [`SHORT_TEXT_BYTES`], and joins its lines.
 pub(crate) fn one_line(text: &str) -> String {
     sanitize(text, SHORT_TEXT_BYTES).replace(['\n', '\t'], " ")
 }
 
 pub(crate) fn last_sentence(text: &str) -> String {
     let line = text.lines().rfind(|line| line.contains(char::is_alphanumeric)).unwrap_or("").trim();
-    let starts =
+    // The rest of the line after each possible end of a sentence.
+    let tails =
         [". ", "! ", "? "].into_iter().flat_map(|end| line.match_indices(end)).map(|(at, _)| &line[at + 2..]);
     one_line(
-        starts
+        tails
             .filter(|rest| rest.starts_with(char::is_uppercase))
             .min_by_key(|rest| rest.len())
             .unwrap_or(line),
@@ -85,7 +90,8 @@ pub(crate) fn last_sentence(text: &str) -> String {
 
 /// Describes a tool call by the tool's name and the most informative part of its input.
 pub(crate) fn describe_call(name: &str, input: &Value) -> String {
-    let keys = [
+    // JSON pointers, in order of preference. The empty pointer selects the whole input.
+    let pointers = [
         "/command",
         "/cmd",
         "/file_path",
@@ -98,9 +104,9 @@ pub(crate) fn describe_call(name: &str, input: &Value) -> String {
         "/questions/0/question",
         "",
     ];
-    match keys.iter().find_map(|key| input.pointer(key)?.as_str()) {
+    match pointers.iter().find_map(|pointer| input.pointer(pointer)?.as_str()) {
         Some(text) => format!("{name}: {text}"),
-        None if input.as_object().is_none_or(|all| all.is_empty()) => name.to_owned(),
+        None if input.as_object().is_none_or(|fields| fields.is_empty()) => name.to_owned(),
         None => format!("{name}: {input}"),
     }
 }
@@ -109,11 +115,12 @@ pub(crate) fn describe_call(name: &str, input: &Value) -> String {
 pub(crate) trait LenientJson {
     fn text(&self) -> &str;
     fn list(&self) -> &[Value];
-    fn count(&self) -> u64;
-    /// The value if it is a string. For content blocks, as the model APIs use them, the joined text of the blocks.
+    fn as_count(&self) -> u64;
+    /// Returns the value if it is a string. The APIs of language models also give text as content blocks (JSON objects, or an
+    /// array of them). For those, returns the joined text of the blocks.
     fn content_text(&self) -> String;
     /// A non-empty string reduced to one line, for an id or the name of a model.
-    fn name(&self) -> Option<String>;
+    fn as_identifier(&self) -> Option<String>;
 }
 
 impl LenientJson for Value {
@@ -126,7 +133,7 @@ impl LenientJson for Value {
     }
 
     /// The number is capped, so that the sum of a few cannot overflow.
-    fn count(&self) -> u64 {
+    fn as_count(&self) -> u64 {
         self.as_f64().map_or(0, |number| number as u64).min(1 << 53)
     }
 
@@ -140,7 +147,7 @@ impl LenientJson for Value {
         }
     }
 
-    fn name(&self) -> Option<String> {
+    fn as_identifier(&self) -> Option<String> {
         Some(one_line(self.text())).filter(|name| !name.is_empty())
     }
 }

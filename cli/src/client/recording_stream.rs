@@ -1,5 +1,6 @@
-//! A wrapper for a TLS stream that records why the node closed it. The HTTP/2 library keeps only the text of an I/O error, but
-//! the client needs the typed error to tell, for example, that its key was revoked.
+//! A wrapper for a TLS stream that records why the server refused the connection. The HTTP/2 library keeps only the text of an
+//! I/O error. The client needs the typed error, a [`Refusal`], to detect for example that the cluster has revoked the client's
+//! key.
 
 use std::io;
 use std::pin::Pin;
@@ -9,26 +10,26 @@ use std::task::{Context, Poll, ready};
 use stratavore_certs::tls::Refusal;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A shared slot for the first TLS refusal on a connection.
+/// Holds the first [`Refusal`] that occurred on a connection. Clones share the same value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CloseReason(Arc<Mutex<Option<Refusal>>>);
 
 impl CloseReason {
-    /// Why the other end refused us, if it did.
+    /// Returns why the connection was refused, or `None` if it was not refused.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.0.lock().map_or(None, |refusal| refusal.clone())
     }
 
     fn record(&self, error: &io::Error) {
-        if let Some(found) = Refusal::find(error)
-            && let Ok(mut refusal) = self.0.lock()
+        if let Some(refusal) = Refusal::find(error)
+            && let Ok(mut first_refusal) = self.0.lock()
         {
-            refusal.get_or_insert(found);
+            first_refusal.get_or_insert(refusal);
         }
     }
 }
 
-/// A stream that stores any TLS refusal among its I/O errors in a [`CloseReason`].
+/// A stream that checks each of its I/O errors for a [`Refusal`], and records that refusal in a [`CloseReason`].
 #[derive(Debug)]
 pub(crate) struct RecordingStream<S> {
     stream: S,

@@ -1,7 +1,9 @@
-//! Requests that read from the cluster. Several commands, shell completion and the code that runs the local cluster share them.
+//! Read requests to the cluster that are used in several places: by CLI commands, by shell completion, and by the code that runs
+//! a local cluster.
 //!
-//! With `stale`, a node answers from its own state without asking the leader, which also works without quorum. The text passed to
-//! `read` or `mutate` names the operation in error messages.
+//! If a function's `stale` argument is true, the node answers from its own copy of the state without asking the leader. That also
+//! works without a quorum. The string passed to `Client::read` or `Client::mutate`, such as "list the projects", names the
+//! operation in error messages.
 
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use crate::errors::Result;
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn projects(app: &App, name: &str, stale: bool) -> Result<Vec<Project>> {
+pub(crate) async fn fetch_projects(app: &App, name: &str, stale: bool) -> Result<Vec<Project>> {
     let answer = app
         .client()?
         .read("list the projects", async |channel| {
@@ -29,12 +31,12 @@ pub(crate) async fn projects(app: &App, name: &str, stale: bool) -> Result<Vec<P
     Ok(answer.projects)
 }
 
-/// Reads a project just before a launch in it. It uses `mutate`, although it changes nothing, to get the same retries and timeout
-/// as the launch.
+/// Fetches the project in which a command is about to be launched. The request changes nothing, but it is sent with
+/// `Client::mutate` to get the same retries and timeout as the launch request.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn project_for_launch(app: &App, name: &str) -> Result<Option<Project>> {
+pub(crate) async fn fetch_project_for_launch(app: &App, name: &str) -> Result<Option<Project>> {
     let call = async |channel, _| {
         client::projects(channel)
             .list_projects(ListProjectsRequest { read: None, name: name.to_owned() })
@@ -44,15 +46,20 @@ pub(crate) async fn project_for_launch(app: &App, name: &str) -> Result<Option<P
     Ok(app.client()?.mutate(&format!("launch in {name}"), request_id, call).await?.projects.pop())
 }
 
-/// Fetches all pages of the runners that match a filter. Also returns the Raft index at which the last page was read.
+/// Fetches all pages of the runners that match a filter. A *runner* is one command that the cluster runs. Also returns the Raft
+/// index at which the last page was read.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn runners(app: &App, filter: &RunnerFilter, stale: bool) -> Result<(Vec<Runner>, u64)> {
+pub(crate) async fn fetch_runners(
+    app: &App,
+    filter: &RunnerFilter,
+    stale: bool,
+) -> Result<(Vec<Runner>, u64)> {
     let mut runners = Vec::new();
     let mut page_token = String::new();
     loop {
-        let answer = runners_page(app, filter, stale, &page_token).await?;
+        let answer = fetch_runners_page(app, filter, stale, &page_token).await?;
         runners.extend(answer.runners);
         if answer.next_page_token.is_empty() {
             return Ok((runners, answer.info.unwrap_or_default().applied_index));
@@ -61,15 +68,15 @@ pub(crate) async fn runners(app: &App, filter: &RunnerFilter, stale: bool) -> Re
     }
 }
 
-/// Fetches one page of runners. An empty `token` selects the first page.
+/// Fetches one page of runners. An empty `page_token` selects the first page.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn runners_page(
+pub(crate) async fn fetch_runners_page(
     app: &App,
     filter: &RunnerFilter,
     stale: bool,
-    token: &str,
+    page_token: &str,
 ) -> Result<ListRunnersResponse> {
     app.client()?
         .read("list the runners", async |channel| {
@@ -78,7 +85,7 @@ pub(crate) async fn runners_page(
                 read: Some(ReadOptions { stale }),
                 // 0 selects the node's default size.
                 page_size: 0,
-                page_token: token.to_owned(),
+                page_token: page_token.to_owned(),
             };
             client::runners(channel).list_runners(request).await
         })
@@ -89,7 +96,7 @@ pub(crate) async fn runners_page(
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
-pub(crate) async fn hosts(app: &App, include_removed: bool, stale: bool) -> Result<ListHostsResponse> {
+pub(crate) async fn fetch_hosts(app: &App, include_removed: bool, stale: bool) -> Result<ListHostsResponse> {
     app.client()?
         .read("list the hosts", async |channel| {
             let request = ListHostsRequest { read: Some(ReadOptions { stale }), include_removed };
@@ -102,10 +109,15 @@ pub(crate) async fn hosts(app: &App, include_removed: bool, stale: bool) -> Resu
 ///
 /// # Errors
 /// Fails when the cluster refuses the request, or does not answer within `timeout`.
-pub(crate) async fn status(client: &Client, stale: bool, timeout: Duration) -> Result<GetStatusResponse> {
+pub(crate) async fn fetch_status(
+    client: &Client,
+    stale: bool,
+    timeout: Duration,
+) -> Result<GetStatusResponse> {
     client
         .read_within(timeout, "read the status", async |channel| {
-            // `local` would limit the answer to what the node itself knows. Only nodes set it, when they ask each other.
+            // `local: true` would make the node report only what it knows itself. Only nodes set that, when they ask each other
+            // for their status.
             client::cluster(channel)
                 .get_status(GetStatusRequest { read: Some(ReadOptions { stale }), local: false })
                 .await

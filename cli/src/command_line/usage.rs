@@ -1,5 +1,7 @@
-//! Reports a wrong command line in the same three lines (`error:`, `cause:`, `next:`) as every other error. Since `stratavore PROJECT` is
-//! valid without a command, this file also recognises mistyped commands, so that they are not mistaken for missing projects.
+//! Reports a wrong command line in the same three lines (`error:`, `cause:`, `next:`) as every other error.
+//!
+//! `stratavore PROJECT`, with no command, starts work in a project. A mistyped command therefore parses as the name of a
+//! project. This file recognises such typos, so that they are not reported as missing projects.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -26,11 +28,11 @@ const COMMON_GUESSES: [(&str, &str); 10] = [
     ("config", "stratavored config show"),
 ];
 
-/// Commands that are never suggested as the next step for a mistyped word, because a wrong guess would do damage.
+/// Commands that the `next:` line never tells the user to run after a typo, because a wrong guess would do damage.
 const DESTRUCTIVE: [&str; 4] = ["down", "kill", "restart", "rewind"];
 
-/// The commands and aliases of the first release, which no project may be named after. The list must not grow: existing projects that
-/// share a name with a newer command, and scripts that create them, have to keep working.
+/// The names that are not allowed for a project: the commands and aliases of Stratavore's first release. Newer commands must
+/// not be added, because users might already have projects with those names, or scripts that create such projects.
 const RESERVED: [&str; 36] = [
     "up",
     "down",
@@ -70,9 +72,10 @@ const RESERVED: [&str; 36] = [
     "help",
 ];
 
-/// A word of at least this length may differ from a command of more than this length by two edits instead of one. Two edits would make
-/// short words match too easily: `web` and `new`, `docs` and `down`.
-const LONG_WORD: usize = 5;
+/// A word counts as a typo of a command if their edit distance is at most 1. A distance of 2 also counts if the word has at least
+/// this length and the command is longer than this. Short words would match too easily at that distance: `web` would match `new`,
+/// and `docs` would match `down`.
+const LONG_WORD_LENGTH: usize = 5;
 
 /// The kinds of hint that a clap error can carry, each with the label that we print before it.
 const HINTS: [(ContextKind, &str); 6] = [
@@ -84,13 +87,15 @@ const HINTS: [(ContextKind, &str); 6] = [
     (ContextKind::Suggested, "tip"),
 ];
 
-/// Converts clap's error about `line` into ours. `None` for help and version, which clap prints.
-pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure> {
+/// Converts clap's error about the command line `line` into a [`Failure`]. Returns `None` for `--help` and `--version`, which
+/// clap reports as errors and prints itself.
+pub(crate) fn failure_from_clap(error: &clap::Error, line: &[OsString]) -> Option<Failure> {
     let detail = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let (argument, value) = (detail(ContextKind::InvalidArg), detail(ContextKind::InvalidValue));
-    let (subcommand, prior) = (detail(ContextKind::InvalidSubcommand), detail(ContextKind::PriorArg));
+    let (subcommand, conflicting_argument) =
+        (detail(ContextKind::InvalidSubcommand), detail(ContextKind::PriorArg));
     let mut causes: Vec<String> = error.source().map(ToString::to_string).into_iter().collect();
-    let what = match error.kind() {
+    let message = match error.kind() {
         ErrorKind::UnknownArgument => format!("unexpected argument '{argument}' found"),
         ErrorKind::InvalidSubcommand => format!("unrecognized subcommand '{subcommand}'"),
         ErrorKind::InvalidValue if value.is_empty() => {
@@ -101,40 +106,47 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
         }
         ErrorKind::TooManyValues => format!("unexpected value '{value}' for '{argument}'"),
         ErrorKind::ArgumentConflict if argument.is_empty() => {
-            format!("the subcommand '{subcommand}' cannot be used with '{prior}'")
+            format!("the subcommand '{subcommand}' cannot be used with '{conflicting_argument}'")
         }
-        ErrorKind::ArgumentConflict if argument == prior => {
+        ErrorKind::ArgumentConflict if argument == conflicting_argument => {
             format!("the argument '{argument}' cannot be used multiple times")
         }
-        ErrorKind::ArgumentConflict => format!("the argument '{argument}' cannot be used with '{prior}'"),
+        ErrorKind::ArgumentConflict => {
+            format!("the argument '{argument}' cannot be used with '{conflicting_argument}'")
+        }
         other => {
             causes.extend(error.get(ContextKind::InvalidArg).map(ToString::to_string));
             other.as_str()?.to_owned()
         }
     };
-    // clap's tip is to pass the unknown option after `--`. If a similar option exists, that would only send a typo to the runner's
-    // command.
-    let misleads = |kind| kind == ContextKind::Suggested && error.get(ContextKind::SuggestedArg).is_some();
-    let hints =
-        HINTS.into_iter().filter(|(kind, _)| !misleads(*kind)).map(|(kind, label)| (label, detail(kind)));
+    // For an unknown option, clap's tip (`Suggested`) is to pass it after `--`, where it would go to the program that is being
+    // launched. If a similar option exists (`SuggestedArg`), the unknown one is probably a typo, so the tip is left out.
+    let is_misleading =
+        |kind| kind == ContextKind::Suggested && error.get(ContextKind::SuggestedArg).is_some();
+    let hints = HINTS
+        .into_iter()
+        .filter(|(kind, _)| !is_misleading(*kind))
+        .map(|(kind, label)| (label, detail(kind)));
     causes.extend(hints.filter(|(_, text)| !text.is_empty()).map(|(label, text)| format!("{label}: {text}")));
-    if let Some(word) = first_word(line).filter(|word| super::grammar().find_subcommand(word).is_none()) {
+    if let Some(word) = first_word(line).filter(|word| super::clap_command().find_subcommand(word).is_none())
+    {
         if let Some(mistyped) = mistyped_command(&word) {
             return Some(mistyped);
         }
         if error.kind() == ErrorKind::UnknownArgument && !argument.starts_with('-') {
             let next = format!(
-                "if it is a project, put the program after two hyphens: stratavore {word} -- {argument}"
+                "if {word} is a project, put the program to run after two hyphens: stratavore {word} -- {argument}"
             );
-            return Some(Failure::usage(what).cause(format!("there is no command \"{word}\"")).next(next));
+            return Some(Failure::usage(message).cause(format!("there is no command \"{word}\"")).next(next));
         }
     }
-    let mut command = command_of(line);
+    let mut command = innermost_command(line);
+    // `is_last_set` is true for an argument that must follow `--`.
     if error.kind() == ErrorKind::UnknownArgument
         && !argument.starts_with('-')
         && command.get_arguments().any(clap::Arg::is_last_set)
     {
-        causes.push(format!("a program goes after two hyphens: -- {argument}"));
+        causes.push(format!("put the program to run after two hyphens: -- {argument}"));
     }
     if causes.is_empty() {
         let usage = error
@@ -143,29 +155,36 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
         causes.extend(usage.lines().next().map(str::to_owned));
     }
     let next = format!("{} --help", command.get_bin_name().unwrap_or("stratavore"));
-    Some(Failure::usage(what).cause(causes.join("; ")).next(next))
+    Some(Failure::usage(message).cause(causes.join("; ")).next(next))
 }
 
 /// The first word that is neither an option nor an option's value: a command or a project.
 fn first_word(line: &[OsString]) -> Option<String> {
-    super::grammar().ignore_errors(true).try_get_matches_from(line).ok()?.subcommand_name().map(str::to_owned)
+    super::clap_command()
+        .ignore_errors(true)
+        .try_get_matches_from(line)
+        .ok()?
+        .subcommand_name()
+        .map(str::to_owned)
 }
 
 /// The innermost subcommand that an invalid command line names.
-fn command_of(line: &[OsString]) -> clap::Command {
-    let matches = super::grammar().ignore_errors(true).try_get_matches_from(line).unwrap_or_default();
+fn innermost_command(line: &[OsString]) -> clap::Command {
+    let matches = super::clap_command().ignore_errors(true).try_get_matches_from(line).unwrap_or_default();
     let names = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand());
-    let mut grammar = super::grammar();
-    grammar.build();
-    names.fold(&grammar, |command, (name, _)| command.find_subcommand(name).unwrap_or(command)).clone()
+    let mut root = super::clap_command();
+    root.build();
+    names.fold(&root, |command, (name, _)| command.find_subcommand(name).unwrap_or(command)).clone()
 }
 
-/// The error for `stratavore NAME` when no such project exists and NAME resembles a command or is a planned one. Returns `None` if NAME
-/// is more likely a missing project.
+/// The error for `stratavore NAME` when no such project exists and NAME resembles a command or is a planned one. Returns `None`
+/// if NAME is more likely a missing project.
 pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
     if PLANNED_COMMANDS.contains(&name) {
         let failure = Failure::usage(format!("there is no command \"{name}\" yet"));
-        return Some(failure.cause("it arrives with a later release, and there is no project of that name"));
+        return Some(
+            failure.cause("it is planned for a later release, and there is no project of that name"),
+        );
     }
     let failure = Failure::usage(format!("unrecognized command or project \"{}\"", filter::one_line(name)));
     if let Some((_, command)) = COMMON_GUESSES.iter().find(|(word, _)| *word == name) {
@@ -173,31 +192,31 @@ pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
             failure.cause(format!("a similar command exists: {command}")).next(format!("{command} --help")),
         );
     }
-    let lower = name.to_lowercase();
+    let lowercase_name = name.to_lowercase();
     let distances = super::command_names()
         .into_iter()
-        .map(|command| (strsim::damerau_levenshtein(&lower, &command), command));
+        .map(|command| (strsim::damerau_levenshtein(&lowercase_name, &command), command));
     let is_near = |(distance, command): &(usize, String)| {
-        *distance <= if name.len() >= LONG_WORD && command.len() > LONG_WORD { 2 } else { 1 }
+        *distance <= if name.len() >= LONG_WORD_LENGTH && command.len() > LONG_WORD_LENGTH { 2 } else { 1 }
     };
     let (_, nearest) = distances.filter(is_near).min()?;
-    let (similar, create) =
-        (format!("a similar command exists: {nearest}"), format!("stratavore new {lower}"));
-    Some(match (lower == nearest, DESTRUCTIVE.contains(&nearest.as_str())) {
+    let (similar_hint, create_command) =
+        (format!("a similar command exists: {nearest}"), format!("stratavore new {lowercase_name}"));
+    Some(match (lowercase_name == nearest, DESTRUCTIVE.contains(&nearest.as_str())) {
         (true, _) => {
             failure.cause("commands are written in lower case").next(format!("stratavore help {nearest}"))
         }
-        (false, true) => failure.cause(similar).next(format!("{create}, if you mean a project")),
+        (false, true) => failure.cause(similar_hint).next(format!("{create_command}, if you mean a project")),
         (false, false) => failure
-            .cause(format!("{similar}; a project is made with {create}"))
+            .cause(format!("{similar_hint}; to create a project, run `{create_command}`"))
             .next(format!("stratavore {nearest}")),
     })
 }
 
-/// Refuses a project name that `stratavore NAME` would interpret as a command.
+/// Refuses a project name that is in [`RESERVED`], because `stratavore NAME` would interpret it as a command.
 ///
 /// # Errors
-/// A usage failure when the name is a command's.
+/// A usage failure if the name is reserved.
 pub(crate) fn refuse_reserved(name: &str) -> Result<(), Failure> {
     if !RESERVED.contains(&name) {
         return Ok(());
@@ -207,8 +226,8 @@ pub(crate) fn refuse_reserved(name: &str) -> Result<(), Failure> {
         .next(format!("stratavore new {name}-project")))
 }
 
-/// The command to suggest for starting a project: `stratavore PROJECT`, or `stratavore launch PROJECT` if the name is a current or
-/// planned command.
+/// The command to suggest for starting work in a project: `stratavore PROJECT`, or `stratavore launch PROJECT` if the name is a
+/// current or planned command.
 pub(crate) fn start_command_for(project: &str) -> String {
     let is_command =
         PLANNED_COMMANDS.contains(&project) || super::command_names().iter().any(|name| name == project);
@@ -219,10 +238,10 @@ pub(crate) fn start_command_for(project: &str) -> String {
 mod tests {
     use super::*;
 
-    fn rendered(line: &str) -> String {
+    fn render_error(line: &str) -> String {
         let words = std::iter::once("stratavore").chain(line.split_whitespace()).map(OsString::from);
         let line: Vec<OsString> = words.collect();
-        failure(&super::super::parse(line.clone()).unwrap_err(), &line).unwrap().render()
+        failure_from_clap(&super::super::parse(line.clone()).unwrap_err(), &line).unwrap().render()
     }
 
     #[test]
@@ -235,15 +254,15 @@ mod tests {
             ("launch demo --name", "a value is required for '--name <NAME>'", "launch"),
             ("--context status hosts label h", "<KEY=VALUE|KEY->", "hosts label"),
         ] {
-            let text = rendered(line);
+            let text = render_error(line);
             assert!(text.contains(expected), "{line}: {text}");
             assert!(text.ends_with(&format!("next: stratavore {command} --help\n")), "{line}: {text}");
         }
     }
 
     #[test]
-    fn a_wrong_option_is_three_lines_with_a_suggestion() {
-        let text = rendered("launch demo --cuont 2");
+    fn a_wrong_option_is_reported_in_three_lines_with_a_suggestion() {
+        let text = render_error("launch demo --cuont 2");
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 3, "{text}");
         assert_eq!(lines[0], "error: unexpected argument '--cuont' found");
@@ -252,14 +271,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_names_the_possible_ones() {
-        let text = rendered("runners -o pdf");
+    fn the_error_for_a_wrong_value_lists_the_possible_values() {
+        let text = render_error("runners -o pdf");
         assert!(text.contains("cause: possible values: table, wide, json, yaml, name, csv\n"), "{text}");
     }
 
     #[test]
-    fn what_is_wrong_with_a_value_is_the_cause() {
-        let text = rendered("new demo --max-runners 0");
+    fn the_cause_line_says_why_a_value_is_invalid() {
+        let text = render_error("new demo --max-runners 0");
         assert!(
             text.starts_with("error: invalid value '0' for '--max-runners <N>'\ncause: 0 is not in "),
             "{text}"
@@ -269,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_missing_argument_is_named() {
-        let text = rendered("describe");
+        let text = render_error("describe");
         assert!(text.contains("<RUNNER>"), "{text}");
         assert!(text.ends_with("next: stratavore describe --help\n"), "{text}");
     }
@@ -289,18 +308,19 @@ mod tests {
     #[test]
     fn a_planned_command_is_reported_as_not_available_yet() {
         let failure = mistyped_command("daemon").unwrap();
-        assert_eq!(failure.exit(), Exit::Usage);
+        assert_eq!(failure.exit_status(), Exit::Usage);
         assert!(failure.render().contains("later release"));
     }
 
     #[test]
-    fn commands_cannot_be_projects() {
-        assert_eq!(refuse_reserved("status").unwrap_err().exit(), Exit::Usage);
-        assert_eq!(refuse_reserved("ps").unwrap_err().exit(), Exit::Usage);
+    fn a_project_cannot_have_a_reserved_name() {
+        assert_eq!(refuse_reserved("status").unwrap_err().exit_status(), Exit::Usage);
+        assert_eq!(refuse_reserved("ps").unwrap_err().exit_status(), Exit::Usage);
         assert!(refuse_reserved("demo").is_ok());
         let names = super::super::command_names();
-        let gone: Vec<_> = RESERVED.iter().filter(|name| !names.iter().any(|other| other == *name)).collect();
-        assert!(gone.is_empty(), "commands of the first release are missing: {gone:?}");
+        let missing: Vec<_> =
+            RESERVED.iter().filter(|name| !names.iter().any(|other| other == *name)).collect();
+        assert!(missing.is_empty(), "commands of the first release are missing: {missing:?}");
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! Parses the command line. The arguments of each command are defined in its own file in `cmd`.
 //!
-//! `stratavore PROJECT …` without a command is the "smart launch", which attaches to the project's runner or launches one. clap treats it
-//! as an external subcommand, so its words are parsed a second time, with the arguments of `launch`. The second parser also knows the
-//! global flags, because clap does not extract those that follow the project name.
+//! `stratavore PROJECT …` without a command is the *smart launch*. It attaches the terminal to the project's *runner* (a
+//! command that the cluster runs), or launches a runner if there is none. clap treats the project's name as an external
+//! subcommand, and returns it and all following words unparsed. A second parser, [`SmartCli`], then parses those words with the
+//! options of `stratavore launch`. That parser also knows the global flags, because some of the unparsed words can be global
+//! flags.
 
 #[cfg(test)]
 mod examples;
@@ -26,8 +28,8 @@ use crate::complete;
     max_term_width = 110
 )]
 #[command(
-    after_help = "stratavore PROJECT attaches to the project's live runner, resumes its session, or launches one.\n\
-                        stratavore help exit-codes explains the exit codes."
+    after_help = "`stratavore PROJECT` attaches to the project's live runner, resumes its session, or launches a new runner.\n\
+                        Run `stratavore help exit-codes` for an explanation of the exit codes."
 )]
 struct Cli {
     #[command(flatten)]
@@ -43,6 +45,7 @@ pub(crate) struct Invocation {
     pub(crate) action: Action,
 }
 
+// The parser of the smart launch. This is not a doc comment, because clap would show that as help text.
 #[derive(Debug, Parser)]
 #[command(name = "stratavore", disable_version_flag = true)]
 struct SmartCli {
@@ -53,65 +56,74 @@ struct SmartCli {
 }
 
 /// The clap definition of all commands, for completion and help.
-pub(crate) fn grammar() -> clap::Command {
+pub(crate) fn clap_command() -> clap::Command {
     Cli::command()
 }
 
-/// The clap definition with the completers for project names, contexts and paths.
-pub(crate) fn for_completion() -> clap::Command {
-    let mut grammar =
-        complete::with_projects(grammar().mut_arg("context", |context| context.add(complete::contexts())));
-    // Subcommands define their arguments lazily, so they exist only after `build`.
-    grammar.build();
-    complete::with_paths(grammar)
+/// The clap definition with shell completion for project names, contexts (saved cluster logins) and paths.
+pub(crate) fn clap_command_with_completers() -> clap::Command {
+    let mut root = complete::with_project_completion(
+        clap_command().mut_arg("context", |context| context.add(complete::contexts())),
+    );
+    // The subcommands' arguments are added lazily, and do not exist until `build` is called.
+    root.build();
+    complete::with_path_completion(root)
 }
 
 /// Names and aliases of every visible command.
 pub(crate) fn command_names() -> Vec<String> {
-    let grammar = grammar();
-    let visible = grammar.get_subcommands().filter(|c| !c.is_hide_set());
+    let root = clap_command();
+    let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
     visible
-        .flat_map(|c| std::iter::once(c.get_name()).chain(c.get_all_aliases()))
+        .flat_map(|command| std::iter::once(command.get_name()).chain(command.get_all_aliases()))
         .map(str::to_owned)
         .collect()
 }
 
-/// Parses a command line, program name first.
+/// Parses a command line. Its first word is the program's name.
 ///
 /// # Errors
-/// clap's error. `--help` and `--version` are also returned as errors.
+/// Returns clap's error if the command line is invalid. clap also reports `--help` and `--version` as errors.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocation, clap::Error> {
-    let Cli { globals, command } = Cli::try_parse_from(move_global_flag(join_god_reason(line)))?;
-    let Command::Smart(rest) = command else {
+    let Cli { globals, command } = Cli::try_parse_from(reorder_quotas_set(join_god_reason(line)))?;
+    let Command::Smart(unparsed_words) = command else {
         return Ok(Invocation { globals, action: Action::Command(command) });
     };
     let matches = SmartCli::command()
-        .try_get_matches_from(std::iter::once(OsString::from("stratavore")).chain(rest))?;
+        .try_get_matches_from(std::iter::once(OsString::from("stratavore")).chain(unparsed_words))?;
     let trailing_globals = Globals::from_arg_matches(&matches)?;
     let mut smart = SmartArgs::from_arg_matches(&matches)?;
-    // Any launch option asks for a new runner, and so does `--god`, which lifts quotas and budgets. "Bare" means without such options.
-    smart.new |= !smart.is_bare(&matches) || globals.god.is_some() || trailing_globals.god.is_some();
+    // Any launch option implies `--new`, which launches a new runner instead of attaching to an existing one. So does `--god`,
+    // the flag that lets a launch exceed quotas and budgets.
+    smart.new |=
+        !smart.has_no_launch_options(&matches) || globals.god.is_some() || trailing_globals.god.is_some();
     Ok(Invocation {
         globals: globals.merged(trailing_globals, &matches),
         action: Action::Smart(Box::new(smart)),
     })
 }
 
-/// Moves `--global` to directly after `quotas set`. The flag takes the place of the positional project argument, but users may type
-/// it anywhere.
-fn move_global_flag(mut line: Vec<OsString>) -> Vec<OsString> {
-    let options = &line[..line.iter().position(|word| word == "--").unwrap_or(line.len())];
-    let target =
-        options.windows(2).position(|words| words[0] == "quotas" && words[1] == "set").map(|at| at + 2);
-    let flag = options.iter().position(|word| word == "--global");
-    if let Some((target, flag)) = target.zip(flag).filter(|(target, flag)| target < flag) {
-        line[target..=flag].rotate_right(1);
+/// In the command `quotas set`, moves the word `--global` so that it directly follows `set`. The word takes the place of
+/// a project name and means "all projects together"; it is unrelated to the global flags. The project is the first positional
+/// argument, so clap needs the word there. But it looks like an option, so users might type it later in the line.
+fn reorder_quotas_set(mut line: Vec<OsString>) -> Vec<OsString> {
+    let before_double_dash = &line[..line.iter().position(|word| word == "--").unwrap_or(line.len())];
+    let destination = before_double_dash
+        .windows(2)
+        .position(|words| words[0] == "quotas" && words[1] == "set")
+        .map(|at| at + 2);
+    let source = before_double_dash.iter().position(|word| word == "--global");
+    if let Some((destination, source)) =
+        destination.zip(source).filter(|(destination, source)| destination < source)
+    {
+        line[destination..=source].rotate_right(1);
     }
     line
 }
 
-/// Rewrites `--god REASON` as `--god=REASON`, unless the next word is an option or a command. The flag lifts quotas and budgets for the
-/// given reason. If clap took the next word itself, it would read `kill` in `--god kill all` as the reason.
+/// Rewrites `--god REASON` as `--god=REASON`, unless the next word is an option or a command. `--god` lets a launch exceed quotas
+/// and budgets, and takes an optional reason. clap is set to accept the reason only after `=`. Otherwise it would mistake the
+/// command `kill` in `--god kill all` for the reason.
 fn join_god_reason(line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut line = Vec::from_iter(line);
     let is_reason = |word: &str| !word.starts_with('-') && !command_names().iter().any(|name| name == word);
@@ -131,12 +143,12 @@ mod tests {
     use super::*;
     use crate::args::Output;
 
-    fn parsed(line: &[&str]) -> Result<Invocation, clap::Error> {
+    fn parse_words(line: &[&str]) -> Result<Invocation, clap::Error> {
         parse(std::iter::once("stratavore").chain(line.iter().copied()).map(OsString::from))
     }
 
-    fn smart(line: &[&str]) -> (Globals, SmartArgs) {
-        let invocation = parsed(line).unwrap();
+    fn parse_smart(line: &[&str]) -> (Globals, SmartArgs) {
+        let invocation = parse_words(line).unwrap();
         let Action::Smart(smart) = invocation.action else { panic!("not a smart launch: {line:?}") };
         (invocation.globals, *smart)
     }
@@ -147,32 +159,32 @@ mod tests {
         SmartCli::command().debug_assert();
     }
 
-    /// A subcommand's arguments are added lazily, after its description, so a doc comment on its argument struct would replace that
-    /// description.
+    /// clap adds a subcommand's arguments after it has set the subcommand's description. If the struct with those arguments had
+    /// a doc comment, that comment would replace the description in the subcommand's help. This test detects such a comment.
     #[test]
     fn a_commands_help_has_the_same_description_as_the_command_list() {
-        let lines = |grammar: &clap::Command| -> Vec<Option<String>> {
-            grammar.get_subcommands().map(|command| command.get_about().map(ToString::to_string)).collect()
+        let descriptions = |root: &clap::Command| -> Vec<Option<String>> {
+            root.get_subcommands().map(|command| command.get_about().map(ToString::to_string)).collect()
         };
-        let mut built = grammar();
+        let mut built = clap_command();
         built.build();
-        assert_eq!(lines(&built), lines(&grammar()));
+        assert_eq!(descriptions(&built), descriptions(&clap_command()));
     }
 
     #[test]
-    fn a_bare_project_is_a_smart_launch() {
-        let (_, bare) = smart(&["demo"]);
-        assert_eq!((bare.launch.project.as_str(), bare.new), ("demo", false));
-        let (_, new) = smart(&["demo", "--new"]);
-        assert!(new.new);
-        let (_, with_command) = smart(&["demo", "--", "claude", "-p", "hi"]);
+    fn a_project_name_without_a_command_is_a_smart_launch() {
+        let (_, name_only) = parse_smart(&["demo"]);
+        assert_eq!((name_only.launch.project.as_str(), name_only.new), ("demo", false));
+        let (_, with_new_flag) = parse_smart(&["demo", "--new"]);
+        assert!(with_new_flag.new);
+        let (_, with_command) = parse_smart(&["demo", "--", "claude", "-p", "hi"]);
         assert_eq!(with_command.launch.command, ["claude", "-p", "hi"]);
         assert!(with_command.new, "an explicit command always launches a new runner");
     }
 
     #[test]
-    fn global_flags_may_trail_the_project() {
-        let (globals, args) = smart(&[
+    fn global_flags_can_follow_the_project_name() {
+        let (globals, args) = parse_smart(&[
             "--cluster",
             "a:1",
             "demo",
@@ -193,23 +205,24 @@ mod tests {
         assert_eq!(args.launch.count, 2);
         assert_eq!(args.launch.command, ["x", "-o", "y"]);
         let (globals, _) =
-            smart(&["-o", "json", "--timeout", "1s", "demo", "--timeout", "2s", "-o", "table"]);
+            parse_smart(&["-o", "json", "--timeout", "1s", "demo", "--timeout", "2s", "-o", "table"]);
         assert_eq!((globals.output(), globals.timeout), (Output::Table, Some(Duration::from_secs(2))));
     }
 
     #[test]
     fn a_mistyped_option_of_a_smart_launch_is_refused_with_a_suggestion() {
-        let error = parsed(&["demo", "--cuont", "2"]).unwrap_err();
+        let error = parse_words(&["demo", "--cuont", "2"]).unwrap_err();
         assert!(error.to_string().contains("--count"), "{error}");
     }
 
     #[test]
-    fn global_flags_trail_ordinary_commands_too() {
-        let invocation = parsed(&["runners", "demo", "--all", "-o", "json"]).unwrap();
+    fn global_flags_can_follow_ordinary_commands_too() {
+        let invocation = parse_words(&["runners", "demo", "--all", "-o", "json"]).unwrap();
         assert_eq!(invocation.globals.output(), Output::Json);
         assert!(matches!(invocation.action, Action::Command(Command::Runners(args)) if args.list.all));
     }
 
+    /// Scripts that were written for Stratavore's first release must keep working.
     #[test]
     fn all_command_lines_of_the_first_release_parse() {
         for line in [
@@ -287,7 +300,7 @@ mod tests {
             "down --purge",
         ] {
             let words: Vec<&str> = line.split_whitespace().collect();
-            let invocation = parsed(&words).unwrap_or_else(|e| panic!("{line}: {e}"));
+            let invocation = parse_words(&words).unwrap_or_else(|e| panic!("{line}: {e}"));
             assert!(matches!(invocation.action, Action::Command(_)), "{line}");
         }
     }
@@ -313,12 +326,12 @@ mod tests {
             "login",
         ] {
             let words: Vec<&str> = line.split_whitespace().collect();
-            assert!(parsed(&words).is_err(), "{line}");
+            assert!(parse_words(&words).is_err(), "{line}");
         }
     }
 
     #[test]
-    fn commands_and_aliases_have_names() {
+    fn command_names_include_aliases_but_not_hidden_commands() {
         let names = command_names();
         for name in ["runners", "ps", "hosts", "host", "help", "up"] {
             assert!(names.iter().any(|n| n == name), "{name}");
@@ -329,8 +342,8 @@ mod tests {
     #[test]
     fn a_launch_option_asks_for_a_new_runner_and_a_global_flag_does_not() {
         for option in [["--isolation", "user"], ["--require", "gpu"], ["--model", "m"], ["--count", "1"]] {
-            assert!(smart(&["demo", option[0], option[1]]).1.new, "{option:?}");
+            assert!(parse_smart(&["demo", option[0], option[1]]).1.new, "{option:?}");
         }
-        assert!(!smart(&["demo", "--timeout", "5s"]).1.new);
+        assert!(!parse_smart(&["demo", "--timeout", "5s"]).1.new);
     }
 }

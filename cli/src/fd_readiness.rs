@@ -9,7 +9,7 @@ use rustix::time::Timespec;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// A descriptor that can be waited for until it is readable.
+/// Wraps a descriptor, so that a task can wait for it to become readable.
 #[derive(Debug)]
 pub(crate) struct Readable(AsyncFd<OwnedFd>);
 
@@ -21,7 +21,7 @@ impl Readable {
     pub(crate) fn new(fd: OwnedFd) -> io::Result<Self> {
         #[expect(
             deprecated,
-            reason = "the replacement is unsafe, and an OwnedFd already meets its requirements"
+            reason = "Tokio's replacement is an `unsafe fn`, and an OwnedFd already meets that function's safety requirements"
         )]
         AsyncFd::with_interest(fd, Interest::READABLE).map(Self)
     }
@@ -30,7 +30,7 @@ impl Readable {
         self.0.get_ref()
     }
 
-    /// Returns when a read would not block, or when the other end is gone. Cancel-safe.
+    /// Waits until a read would not block, or the other end is closed. Cancel-safe.
     ///
     /// # Errors
     /// Fails when polling the descriptor fails.

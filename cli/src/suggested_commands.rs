@@ -1,5 +1,5 @@
-//! Adapts the commands that messages suggest, such as `stratavore doctor`, so that the user can paste them. It repeats the path
-//! by which this program was called and the options that selected the cluster.
+//! Adapts the commands that messages suggest, such as `stratavore doctor`, so that the user can paste them. An adapted command
+//! has the same program path and the same cluster options as the command that the user typed.
 
 use std::ffi::OsString;
 use std::sync::OnceLock;
@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 const NAME: &str = "stratavore";
 
 /// The name or path by which this program was called.
-static CALLED: OnceLock<String> = OnceLock::new();
+static INVOKED_AS: OnceLock<String> = OnceLock::new();
 
 /// The options that select the cluster. A suggested command without them would go to another cluster.
 const CLUSTER_OPTIONS: [&str; 3] = ["--config", "--context", "--cluster"];
@@ -16,44 +16,49 @@ const CLUSTER_OPTIONS: [&str; 3] = ["--config", "--context", "--cluster"];
 /// The cluster options that were typed, with their values. Each is preceded by a space.
 static TYPED_CLUSTER_OPTIONS: OnceLock<String> = OnceLock::new();
 
-/// Suggested commands in which one of these follows the program's name do not use the selected cluster, so they get no cluster options.
+/// A suggested command gets no cluster options if one of these texts follows the program's name, because such a command does not
+/// use the selected cluster. The last text matches a command that begins with an option, such as `stratavore --version`.
 const CLUSTER_INDEPENDENT_COMMANDS: [&str; 5] = [" up", " down", " login", " context", " --"];
 
-/// Records the program's path and the cluster options from the command line. A name without a slash was found on PATH, so the
-/// usual name is kept.
-pub(crate) fn record_invocation(line: &[OsString]) {
+/// Records the program's path and the cluster options from the command line. If the first word has no slash, the program
+/// was found on PATH, and [`NAME`] is recorded instead.
+pub(crate) fn record_invocation(command_line: &[OsString]) {
     let words: Vec<_> =
-        line.iter().map(|word| word.to_string_lossy()).take_while(|word| word != "--").collect();
-    CALLED
+        command_line.iter().map(|word| word.to_string_lossy()).take_while(|word| word != "--").collect();
+    INVOKED_AS
         .get_or_init(|| words.first().filter(|word| word.contains('/')).map_or(NAME, |word| word).to_owned());
     let typed = words.iter().enumerate().filter_map(|(at, word)| {
         // An option is written as `--option=value` or as `--option value`.
         let (option, value) = word.split_once('=').or_else(|| Some((word, words.get(at + 1)?)))?;
-        CLUSTER_OPTIONS.contains(&option).then(|| format!(" {option} {}", quoted(value)))
+        CLUSTER_OPTIONS.contains(&option).then(|| format!(" {option} {}", shell_quote(value)))
     });
     TYPED_CLUSTER_OPTIONS.get_or_init(|| typed.collect());
 }
 
 /// Quotes a word for a POSIX shell, if it needs quoting.
-pub(crate) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "-_./=:,+@%^".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
+pub(crate) fn shell_quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "-_./=:,+@%^".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 /// Returns the name or path by which this program was called.
-pub(crate) fn called() -> &'static str {
-    CALLED.get().map_or(NAME, String::as_str)
+pub(crate) fn invoked_as() -> &'static str {
+    INVOKED_AS.get().map_or(NAME, String::as_str)
 }
 
 /// Rewrites each suggested command (`stratavore VERB …`) in `text` with the program's path and the cluster options.
 pub(crate) fn adapt_suggestions(text: &str) -> String {
-    adapt_suggestions_with(text, &quoted(called()), TYPED_CLUSTER_OPTIONS.get().map_or("", String::as_str))
+    adapt_suggestions_with(
+        text,
+        &shell_quote(invoked_as()),
+        TYPED_CLUSTER_OPTIONS.get().map_or("", String::as_str),
+    )
 }
 
-fn adapt_suggestions_with(text: &str, called: &str, cluster_options: &str) -> String {
+fn adapt_suggestions_with(text: &str, invoked_as: &str, cluster_options: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find(NAME) {
@@ -64,7 +69,8 @@ fn adapt_suggestions_with(text: &str, called: &str, cluster_options: &str) -> St
             .strip_prefix(' ')
             .is_some_and(|t| t.starts_with(|c: char| c.is_ascii_alphabetic() || c == '-'));
         out.push_str(before);
-        out.push_str(if starts_word && has_arguments { called } else { NAME });
+        out.push_str(if starts_word && has_arguments { invoked_as } else { NAME });
+        // A command that only prints help needs no cluster options either.
         if starts_word
             && has_arguments
             && !tail.ends_with("--help")
@@ -83,15 +89,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_suggested_as_the_program_was_called() {
-        let hint = |text| adapt_suggestions_with(text, "target/release/stratavore", "");
-        assert_eq!(hint("stratavore up"), "target/release/stratavore up");
+    fn suggested_commands_use_the_path_by_which_the_program_was_called() {
+        let adapt = |text| adapt_suggestions_with(text, "target/release/stratavore", "");
+        assert_eq!(adapt("stratavore up"), "target/release/stratavore up");
         assert_eq!(
-            hint("run stratavore doctor, (stratavore x)"),
+            adapt("run stratavore doctor, (stratavore x)"),
             "run target/release/stratavore doctor, (target/release/stratavore x)"
         );
         assert_eq!(
-            hint("stratavore-agent join; /etc/stratavore x; stratavored run"),
+            adapt("stratavore-agent join; /etc/stratavore x; stratavored run"),
             "stratavore-agent join; /etc/stratavore x; stratavored run"
         );
         assert_eq!(adapt_suggestions_with("stratavore up", "stratavore", " --context a"), "stratavore up");

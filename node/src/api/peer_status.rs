@@ -1,8 +1,10 @@
-//! Collects the status of the other nodes for `stratavore status`. They are asked concurrently and with a short time limit. A node that
-//! does not reply in time is shown as unreachable, with the data that the replicated state has about it.
+//! Collects the status of the other nodes for `stratavore status`. The nodes are asked concurrently and with a short time limit.
+//! A node that does not reply in time is shown as unreachable, with the data that the replicated state has about it.
 //!
-//! This file also estimates when runners will stop during an outage. A host renews its lease with the leader regularly. If renewals fail,
-//! it stops each runner with the policy `stop` once that runner's hold has passed. A hold is the time allowed without contact.
+//! This file also estimates when *runners*, the commands that the cluster runs on its hosts, will be stopped during an outage. A
+//! host regularly renews its *lease* with the Raft leader, to show that it is alive. A runner that was launched with
+//! `--on-disconnect stop` is allowed to run only for a limited time, its *hold*, after the last renewal. Then its host stops it
+//! without being told to; this is called a *self-stop*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +17,10 @@ use stratavore_raft::{MembershipView, RaftMetrics, Role};
 
 use crate::api::Api;
 
-/// A node on the same site answers in a few milliseconds; a frozen one must not make `status` slow.
+/// A node on the same site answers in a few milliseconds. The limit is short so that a hung node does not make `status` slow.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// An agent stops a runner after this percentage of its hold, to allow for clock drift (rule P5 in docs/protocol.md).
+/// A host stops a runner after this percentage of the runner's hold, to allow for clock drift (rule P5 in docs/protocol.md).
 const HOLD_PERCENT: i64 = 99;
 
 /// The replies of the other nodes.
@@ -30,7 +32,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    fn of(replies: impl IntoIterator<Item = (NodeId, GetStatusResponse)>) -> Self {
+    fn from_replies(replies: impl IntoIterator<Item = (NodeId, GetStatusResponse)>) -> Self {
         let mut survey = Self::default();
         for (id, reply) in replies {
             survey.nodes.extend(reply.nodes.into_iter().find(|node| node.id == id.0).map(|node| (id, node)));
@@ -52,24 +54,27 @@ impl Survey {
 }
 
 impl Api {
-    /// Asks every other node.
+    /// Asks every other node for its status.
     pub(super) async fn survey(&self) -> Survey {
         let others: Vec<NodeId> = self.raft.read(|state| {
             state.nodes().filter(|node| !node.removed && node.id != self.node).map(|node| node.id).collect()
         });
-        Survey::of(join_all(others.into_iter().map(|node| self.ask(node))).await.into_iter().flatten())
+        Survey::from_replies(
+            join_all(others.into_iter().map(|node| self.request_status(node))).await.into_iter().flatten(),
+        )
     }
 
-    /// Asks only the leader, for the leases. The result is empty if this node is the leader or there is none.
+    /// Asks only the leader for its status, in order to learn the hosts' leases. The result is empty if this node is the leader,
+    /// or if there is no leader.
     pub(super) async fn survey_leader(&self) -> Survey {
         match self.raft.metrics().leader.filter(|leader| *leader != self.node) {
-            Some(leader) => Survey::of(self.ask(leader).await),
+            Some(leader) => Survey::from_replies(self.request_status(leader).await),
             None => Survey::default(),
         }
     }
 
-    async fn ask(&self, node: NodeId) -> Option<(NodeId, GetStatusResponse)> {
-        let reply = tokio::time::timeout(REPLY_TIMEOUT, self.channels.status(node)).await.ok()??;
+    async fn request_status(&self, node: NodeId) -> Option<(NodeId, GetStatusResponse)> {
+        let reply = tokio::time::timeout(REPLY_TIMEOUT, self.channels.fetch_status(node)).await.ok()??;
         Some((node, reply))
     }
 }
@@ -78,7 +83,7 @@ impl Api {
 #[derive(Clone)]
 pub(super) struct LocalStatus {
     pub(super) raft_metrics: RaftMetrics,
-    /// Why this node refuses to serve requests; empty while it serves them.
+    /// The reason why this node is quarantined, which means that it refuses to serve requests. Empty if it is not quarantined.
     pub(super) quarantined: String,
     /// How far this node's clock is ahead of the median of the voters' clocks, if that is known.
     pub(super) clock_ahead_ms: Option<i64>,
@@ -86,8 +91,8 @@ pub(super) struct LocalStatus {
     pub(super) alarms: Vec<String>,
 }
 
-/// Builds a node's status from `local` if it is this node, otherwise from its reply. Without either, its role is inferred from the Raft
-/// membership.
+/// Builds the status of the node that `record` describes. `local` is set if that node is this node; `reply` is set if it is
+/// another node and has replied. If neither is set, the node's role is inferred from `leader` and `membership`.
 pub(super) fn node_to_proto(
     record: &NodeRecord,
     local: Option<LocalStatus>,
@@ -125,26 +130,30 @@ pub(super) fn node_to_proto(
     }
 }
 
-/// Returns a lower bound for the time until the first runner stops itself if no more leases are renewed. `since_quorum` is the time since
-/// this node last knew that the leader had a quorum. Returns `None` if that is unknown, or if no runner would stop, as on a cluster's
-/// only host, whose lease never expires (rule P13).
-pub(super) fn self_stop_ms(state: &State, since_quorum: Option<Duration>) -> Option<i64> {
+/// Returns a lower bound for the time until the first self-stop, assuming that no more leases are renewed. `since_quorum` is the
+/// time since this node last knew that the leader had a quorum.
+///
+/// Returns `None` if `since_quorum` is `None`, or if no runner would be stopped. For example, no runner is stopped in a cluster
+/// with a single host. No other host could take over the runners, so that host's lease never expires (rule P13).
+pub(super) fn ms_until_self_stop(state: &State, since_quorum: Option<Duration>) -> Option<i64> {
     let with_expiring_lease = state.hosts().filter(|host| host.lease.bound == LeaseBound::Bounded);
     let runners = with_expiring_lease.flat_map(|host| state.runners_on(host.id));
-    let may_stop = runners.filter(|runner| {
+    // The effective policy and hold can differ from those given at launch. For example, planned maintenance extends the hold.
+    let stopped_on_disconnect = runners.filter(|runner| {
         !runner.state.is_ended() && query::effective_policy(state, runner) == OnDisconnect::Stop
     });
-    let hold = may_stop.map(|runner| query::hold_ms(state, runner)).min()?;
-    Some(hold_ms_left(hold, state.cluster()?.lease.renew_ms, since_quorum?))
+    let shortest_hold_ms =
+        stopped_on_disconnect.map(|runner| query::effective_hold_ms(state, runner)).min()?;
+    Some(hold_ms_left(shortest_hold_ms, state.cluster()?.lease.renew_ms, since_quorum?))
 }
 
-/// Computes the time left of a hold. It assumes the worst case, in which the host's last successful renewal was one renewal period before
-/// the last known quorum.
+/// Computes how much of a hold is left. The result assumes the worst case: that the host's last successful renewal was one
+/// renewal period (`renew_ms`) before the last known quorum.
 fn hold_ms_left(hold_ms: u64, renew_ms: u64, since_quorum: Duration) -> i64 {
-    let ms = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+    let to_i64 = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let since_quorum = i64::try_from(since_quorum.as_millis()).unwrap_or(i64::MAX);
-    let hold = ms(hold_ms) / 100 * HOLD_PERCENT;
-    hold.saturating_sub(ms(renew_ms)).saturating_sub(since_quorum).max(0)
+    let usable_hold_ms = to_i64(hold_ms) / 100 * HOLD_PERCENT;
+    usable_hold_ms.saturating_sub(to_i64(renew_ms)).saturating_sub(since_quorum).max(0)
 }
 
 #[cfg(test)]

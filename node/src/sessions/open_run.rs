@@ -1,0 +1,175 @@
+//! Opens a new run of a *session*, which is one conversation with a coding agent. A *run* is one start of the session on a host,
+//! and is identified by its *epoch*. Each run writes its own *journal*, an append-only log of the conversation. Journals are kept
+//! in the *store*, the nodes' replicated storage for session data. The store numbers each journal with its run's epoch, packed
+//! into a single integer (`SessionRun::journal_number`). The field `epoch` of a position in a journal holds that integer.
+//!
+//! Before a run starts, a majority of the nodes determines where the previous journal ends. That end is the run's *resume point*,
+//! and is committed to the Raft log (rule S2 in docs/protocol.md). Anything that the previous host writes later is not part of
+//! the conversation.
+
+use bytes::Bytes;
+use stratavore_journal::{Begin, Point, Record, conversation, names, remote};
+use stratavore_model::command::JoinSession;
+use stratavore_model::session::{self, ResumePoint};
+use stratavore_model::{Actor, Code, Command, HostState, Rejected, SessionRecord, State};
+use stratavore_store::Error;
+
+use super::calls::SessionRun;
+use super::{Sessions, store_key_from_proto};
+use crate::api::error::ApiError;
+use crate::convert::id;
+
+impl Sessions {
+    /// Commits the run's resume point, starts the run's journal and returns the journal's first record. Repeating the call is
+    /// harmless.
+    ///
+    /// With `skip_missing_data`, the run starts even if the previous host has not uploaded the end of its journal.
+    pub(super) async fn open_run(
+        &self,
+        session_run: SessionRun,
+        skip_missing_data: bool,
+    ) -> Result<Bytes, ApiError> {
+        let (session, _) = self.current_run(session_run)?;
+        if session.resume_point.is_none_or(|resume_point| resume_point.epoch != session_run.epoch) {
+            let previous_end = self.find_previous_end(&session, session_run, skip_missing_data).await?;
+            let after =
+                previous_end.map(|Point { epoch, offset }| session::JournalPosition { epoch, offset });
+            // The command `JoinSession` records the resume point. Its field `after` is the end of the previous journal.
+            let join = JoinSession { session: session.id, epoch: session_run.epoch, after };
+            self.propose(Actor::Node(self.node), Command::JoinSession(join)).await?;
+        }
+        let (session, launched_by) = self.current_run(session_run)?;
+        let resume_point =
+            session.resume_point.ok_or_else(|| ApiError::Internal("the resume point was lost".into()))?;
+        let mut first_record = Vec::new();
+        Record::Begin(Box::new(build_begin_record(&session, resume_point, &launched_by)))
+            .write(&mut first_record);
+        let journal_key = names::journal(&session.id.to_string(), session_run.journal_number());
+        remote::put(self, &journal_key, &first_record).await?;
+        Ok(first_record.into())
+    }
+
+    /// Returns the session and the person who launched the run. Fails if `session_run` is not the session's current run. The
+    /// error's code, `Fenced`, tells the host that it is not allowed to run the session.
+    pub(super) fn current_run(&self, session_run: SessionRun) -> Result<(SessionRecord, Actor), Rejected> {
+        let found = self.raft.read(|state| {
+            let session = state.session(session_run.session)?;
+            // The owner is the *runner* (the cluster's record of a launched command) that currently runs the session.
+            let owner = session.owning_runner(state)?;
+            ((owner.host, owner.epoch) == (Some(session_run.host), Some(session_run.epoch)))
+                .then(|| (session.clone(), owner.created_by.clone()))
+        });
+        found.ok_or_else(|| {
+            Rejected::new(Code::Fenced, format!("epoch {} is not placed on this host", session_run.epoch), "")
+        })
+    }
+
+    /// Determines where the previous journal ends. Returns `None` if the session has no earlier journal. An `Unavailable` error
+    /// tells the host to retry.
+    async fn find_previous_end(
+        &self,
+        session: &SessionRecord,
+        session_run: SessionRun,
+        skip_missing_data: bool,
+    ) -> Result<Option<Point>, ApiError> {
+        let retry_later = |reason: String| Err(ApiError::Store(Error::Unavailable(reason)));
+        if let Some(host) = self
+            .raft
+            .read(|state| host_still_uploading(state, session, session_run))
+            .filter(|_| !skip_missing_data)
+        {
+            return retry_later(format!(
+                "host {host} has not finished uploading the previous run of the session"
+            ));
+        }
+        // The store keeps the journals of a session under this name.
+        let scope = session.id.to_string();
+        let latest_before_run =
+            |ends: Vec<Point>| ends.into_iter().rfind(|end| end.epoch < session_run.journal_number());
+        let mut last_end = latest_before_run(conversation::journal_ends(self, &scope).await?);
+        // A new session can start as a copy of its *origin*, which is another session or a directory that a user has uploaded.
+        // The copy is written to journal 0, which comes before the journals of all runs. If no later journal exists, an
+        // earlier attempt at the copy might have been interrupted. So the copy is repeated, which is safe.
+        if let Some(origin) =
+            session.uncopied_origin().filter(|_| last_end.is_none_or(|last_end| last_end.epoch == 0))
+        {
+            Box::pin(self.copy_origin(origin, session)).await?;
+            last_end = latest_before_run(conversation::journal_ends(self, &scope).await?);
+        }
+        // The Raft state tells which journal should be the latest. If the store lacks that journal, the cluster was restored from
+        // a backup, and the hosts are still uploading their journals again (rule S6).
+        let expected_epoch = session.resume_point.and_then(|previous| {
+            // `summary` is what the previous run's host last reported. If that run was still starting, or never reported its
+            // working directory (`tree`), expect only the journal that it resumed from.
+            if session.summary.tree.is_empty() || session.summary.activity == "starting" {
+                previous.after.map(|after| after.epoch)
+            } else {
+                Some(names::pack_epoch(id::epoch_to_proto(previous.epoch)))
+            }
+        });
+        // With `skip_missing_data`, an older journal is accepted instead, but there must be at least one. The *archive* in the
+        // message is a copy of the store in object storage.
+        if last_end.map(|last_end| last_end.epoch) < expected_epoch
+            && !(skip_missing_data && last_end.is_some())
+        {
+            return retry_later(
+                "the store lacks the conversation; waiting for the previous host or the archive to supply it"
+                    .into(),
+            );
+        }
+        let Some(last_end) = last_end else { return Ok(None) };
+        // The first record of the last journal names the runner that wrote it. After a restore, that can be a runner that was not
+        // in the backup and is still running the session. Only one runner at a time is allowed to run a session (rule S1).
+        let last_runner = conversation::read_begin_record(self, &scope, last_end).await?.runner.parse().ok();
+        // A runner is `settled` once it is certain that all its processes are gone.
+        let might_be_running = |id: &_| {
+            self.raft
+                .read(|state| state.runner(*id).is_some_and(|runner| runner.is_live() || !runner.settled))
+        };
+        if let Some(other) = last_runner.filter(|id| Some(*id) != session.runner).filter(might_be_running) {
+            return retry_later(format!(
+                "runner {other} is still running the session; run `stratavore kill {other}` to end that runner"
+            ));
+        }
+        // Copies the longest version of the journal to a majority of the nodes, and returns its length.
+        let offset = self
+            .store
+            .replicate_longest_copy(&store_key_from_proto(names::journal(&scope, last_end.epoch)))
+            .await?;
+        Ok((offset > 0).then_some(Point { offset, ..last_end }))
+    }
+}
+
+/// The name of the previous run's host, if that is a different host, is reachable, and has not finished uploading its journal.
+fn host_still_uploading(state: &State, session: &SessionRecord, session_run: SessionRun) -> Option<String> {
+    let host = state.host(session.resume_point?.host)?;
+    // `closed` means that the upload is complete.
+    (!session.summary.closed && host.id != session_run.host && host.state == HostState::Ready)
+        .then(|| host.name.to_string())
+}
+
+/// Builds the journal's first record. Two nodes might both write this record, and their copies must be identical. So the record
+/// holds only data that is constant during the run.
+fn build_begin_record(session: &SessionRecord, resume_point: ResumePoint, launched_by: &Actor) -> Begin {
+    let (spec, session_spec) = (&session.spec, session.spec.session.clone().unwrap_or_default());
+    Begin {
+        after: resume_point.after.map(|session::JournalPosition { epoch, offset }| Point { epoch, offset }),
+        at_ms: resume_point.at.0,
+        created_at_ms: session.created_at.0,
+        host: resume_point.host.to_string(),
+        runner: session.runner.map(|id| id.to_string()).unwrap_or_default(),
+        person: launched_by.to_string(),
+        name: session.name.to_string(),
+        project: session.project.to_string(),
+        agent: session_spec.agent,
+        // The feature that the session's host must have.
+        needs: session_spec.needs,
+        command: spec.command.clone(),
+        env: spec.env.clone(),
+        workdir: spec.workdir.clone(),
+        tty: spec.tty,
+        // Whether the user talks to the coding agent in plain lines of text instead of its full-screen interface.
+        chat: session_spec.chat,
+        isolated: spec.isolation == stratavore_model::Isolation::User,
+    }
+}

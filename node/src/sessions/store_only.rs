@@ -1,0 +1,159 @@
+//! Reads coding-agent sessions that exist only in the session store, where the nodes keep conversations and files. Such a session
+//! has no row (`SessionRecord`) in the state that Raft replicates, for example because that state was restored from an older
+//! backup (rule S3 in docs/protocol.md). The user documentation calls it a *found* session.
+//!
+//! The row is rebuilt from a *journal*: the records that one run of the session has written to the store. Each journal has a
+//! number, its *epoch*, which is higher for later runs. The store keeps all data of a session in a namespace, called a *scope*,
+//! whose name is the session's id.
+
+use std::sync::Arc;
+
+use stratavore_journal::conversation::{self, Records};
+use stratavore_journal::{Begin, Record, Totals, names};
+use stratavore_model::session::{ResumePoint, Summary, Workspace};
+use stratavore_model::{Actor, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec};
+use stratavore_store::Error;
+use uuid::Uuid;
+
+use super::Sessions;
+use crate::api::error::ApiError;
+use crate::convert::id;
+
+/// How many bytes at the end of a journal are searched for the latest `Totals` record. That record holds the session's title,
+/// token counts and other statistics, and is written each time the coding agent has finished working on a message.
+const TAIL_BYTES: u64 = 256 * 1024;
+
+impl Sessions {
+    /// The sorted ids of all sessions that exist only in the store.
+    pub(crate) async fn ids_of_sessions_without_rows(&self) -> Result<Vec<Uuid>, ApiError> {
+        if !self.might_hold_sessions() {
+            return Ok(Vec::new());
+        }
+        let mut ids: Vec<Uuid> = self
+            .initialized_store()
+            .await?
+            .scopes()
+            .await?
+            .iter()
+            .filter_map(|scope| scope.parse().ok())
+            .collect();
+        self.raft.read(|state| ids.retain(|id| state.session(*id).is_none()));
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
+    /// Rebuilds a session's row from its newest journal. Returns `None` if the session has no journal, if the session was
+    /// deleted, or if the journal cannot be parsed.
+    pub(crate) async fn load_found_session(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
+        match Box::pin(self.read_row_from_journal(id)).await {
+            // A journal that cannot be parsed is reported as `Conflict`.
+            Err(ApiError::Store(Error::Deleted | Error::Conflict(_))) => Ok(None),
+            other => other,
+        }
+    }
+
+    async fn read_row_from_journal(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
+        let scope = id.to_string();
+        // The list has the end position of each journal, oldest first, so `pop` selects the newest journal.
+        let Some(journal_end) = conversation::journal_ends(self, &scope).await?.pop() else {
+            return Ok(None);
+        };
+        // The journal's first record, which describes the session.
+        let mut begin_record = conversation::read_begin_record(self, &scope, journal_end).await?;
+        if journal_end.epoch == 0 {
+            // Journal 0 holds what existed before the first run, and clients are allowed to upload it. Therefore do not trust
+            // what it says about the person, the host, or the runner (the process in which the session ran).
+            (begin_record.person, begin_record.runner, begin_record.host) = Default::default();
+        }
+        // Read only the last `TAIL_BYTES` of this one journal.
+        let mut tail = Records::from_parts(&scope, vec![journal_end])
+            .skipping(journal_end.offset.saturating_sub(TAIL_BYTES));
+        let (mut totals, mut closed) = (Totals::default(), false);
+        while let Some(record) = tail.next(self).await? {
+            match record {
+                Record::Totals(newer) => totals = newer,
+                Record::End { .. } => closed = true,
+                _ => {}
+            }
+        }
+        Ok(build_row(id, journal_end.epoch, begin_record, totals, closed))
+    }
+}
+
+/// Builds the row of a session. `closed` is true if the journal has an `End` record, which marks the end of the run. Returns
+/// `None` if the name of the session or of its project is invalid.
+fn build_row(
+    id: Uuid,
+    epoch: u64,
+    begin_record: Begin,
+    totals: Totals,
+    closed: bool,
+) -> Option<SessionRecord> {
+    let Totals {
+        at_ms,
+        // The id that the coding agent itself gave the conversation.
+        own_id,
+        title,
+        turns,
+        last_sentence,
+        input_tokens,
+        output_tokens,
+        cache_tokens,
+        files_changed,
+    } = totals;
+    // `needs` names a feature that the session's host must have. `chat` is true if the user talks to the coding agent in plain
+    // lines of text, instead of through its full-screen interface.
+    let Begin { agent, needs, chat, command, env, workdir, tty, isolated, .. } = begin_record;
+    // `agent` names the coding agent, or is "command" if the session runs a plain command instead. When the host loses contact
+    // with the cluster, a plain command keeps running, but a coding agent is stopped.
+    let on_disconnect = if agent == "command" { OnDisconnect::Keep } else { OnDisconnect::Stop };
+    let session =
+        SessionSpec { id, agent, needs, chat, workspace: Workspace::Worktree, ..SessionSpec::default() };
+    let session = Some(Box::new(session));
+    // A resume point says when and on which host a run began. `after` is the place in an earlier journal from which the run
+    // continued the conversation; it is left unset here.
+    let resume_point_on = |host| ResumePoint {
+        // The journal's number packs two numbers, which the row keeps separately: the cluster's incarnation (a counter that each
+        // restore or forced recovery raises), and the index of the Raft log entry that assigned the run to its host.
+        epoch: id::epoch_from_proto(names::unpack_epoch(epoch)),
+        host,
+        after: None,
+        at: Millis(begin_record.at_ms),
+    };
+    Some(SessionRecord {
+        id,
+        name: begin_record.name.parse().ok()?,
+        project: begin_record.project.parse().ok()?,
+        spec: Arc::new(RunnerSpec {
+            command,
+            env,
+            workdir,
+            tty,
+            on_disconnect,
+            session,
+            isolation: isolated.into(),
+            ..RunnerSpec::default()
+        }),
+        created_by: begin_record.person.parse().unwrap_or(Actor::System),
+        runner: begin_record.runner.parse().ok(),
+        resume_point: begin_record.host.parse().ok().map(resume_point_on),
+        requested_host: None,
+        summary: Summary {
+            own_id,
+            title,
+            turns,
+            last_sentence,
+            input_tokens,
+            output_tokens,
+            cache_tokens,
+            files_changed,
+            closed,
+            ..Summary::default()
+        },
+        created_at: Millis(begin_record.created_at_ms),
+        active_at: Millis(at_ms.max(begin_record.at_ms)),
+        // The recent times at which a host died while it was running this session.
+        losses: Vec::new(),
+        deleted: false,
+    })
+}
