@@ -4,7 +4,9 @@ CACHE := $(HOME)/.cache/stratavore
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 export CCACHE_DIR ?= $(CACHE)/ccache
 export CC := ccache gcc
-export CXX := ccache g++
+# Found through PATH: with the clone's path in CXX, each clone would build RocksDB again.
+export PATH := $(CURDIR)/deploy/bin:$(PATH)
+export CXX := unity-g++
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 PROGRAMS := stratavore stratavored stratavore-agent
 # The whole workspace selects the features, so that every target shares one build of the dependencies.
